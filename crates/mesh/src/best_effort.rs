@@ -184,7 +184,7 @@ impl BestEffort {
     fn forward_local(&mut self, cx: &mut Context, links: &Links, local: &Local, except: Option<LinkId>) {
         for id in links.flooding_ids() {
             let low = links.get(id).is_some_and(|link| link.level == Level::Low);
-            if Some(id) == except {
+            if Some(id) == except || !links.follows(id, &local.message.content().stream) {
                 continue;
             }
             if low {
@@ -280,7 +280,7 @@ impl BestEffort {
         except: Option<LinkId>,
     ) {
         for id in links.flooding_ids() {
-            if Some(id) != except {
+            if Some(id) != except && links.follows(id, &volatile.message.content().stream) {
                 cx.stats.forwarded += u64::from(except.is_some());
                 cx.push_output(Output::Data { link: id, frame: DataFrame::Volatile(volatile.clone()) });
             }

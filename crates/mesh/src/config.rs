@@ -58,6 +58,13 @@ pub struct Config {
     /// Such a node is always [transient](crate::Role::Transient), and publishers never wait for it. If it falls
     /// further behind than retention and archives reach, it gets a gap.
     pub intermittent: bool,
+    /// Whether this node receives only the channels that it subscribes to. Default off.
+    ///
+    /// A selective node does not forward or retain other channels, and is no custodian. Its subscriptions keep every
+    /// guarantee. It *stands in* as a full member while the mesh needs one: for example, if it has fewer than two
+    /// custodians among its neighbors, or is the only connection between two members. The setting has no effect on
+    /// a node that is standalone, or has a store or an outbox.
+    pub selective: bool,
     /// Whether this node also works as a mesh of one, as a broker must. Default off.
     ///
     /// While no neighbor is a custodian, the node commits its messages itself instead of holding them. Other
@@ -142,6 +149,7 @@ impl Default for Config {
             echo: false,
             referrals: true,
             intermittent: false,
+            selective: false,
             standalone: false,
             retention_bytes: 64 << 20,
             hold_back_bytes: 16 << 20,

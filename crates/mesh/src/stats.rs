@@ -17,6 +17,11 @@ pub struct Stats {
     /// Message transmissions that this node skipped because the neighbor did not need the message, counted
     /// once per link.
     pub spared: u64,
+    /// 1 while this node receives only the channels that it subscribes to, and otherwise 0. See
+    /// [`Config::selective`](crate::Config::selective).
+    pub selecting: u64,
+    /// Times that this selective node began to stand in as a full member, because the mesh needed one.
+    pub stand_ins: u64,
     /// Messages accepted for publishing by this node.
     pub published: u64,
     /// Payload bytes of messages received for the first time.

@@ -4,6 +4,7 @@
 //! is therefore wrapped in the existing variant [`ControlFrame::Direct`], and marked by a reserved nonce. It
 //! is sent only on links that have negotiated its [feature](Extension::feature).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,6 +19,8 @@ use crate::generated as proto;
 use crate::generated::extension::Kind;
 use crate::id::{NodeId, Sequence};
 use crate::limits::{CHECKPOINTS_MAX, EXTENSION_STREAMS_MAX};
+use crate::pattern::Channels;
+use crate::selection::{self, BackboneLabel};
 use crate::stream::{
     Position, StreamId, StreamRange, positions_from_proto, positions_to_proto, ranges_from_proto,
     ranges_to_proto,
@@ -65,6 +68,23 @@ pub enum Extension {
     },
     /// A step in the exchange of expulsions.
     Expulsions(ExpulsionFrame),
+    /// Names the channels that the sender, a selective member, receives from now on.
+    Select {
+        /// A number that increases with each change.
+        serial: u64,
+        /// At most [`SELECTED_MAX`](crate::limits::SELECTED_MAX) entries. With [`Channels::All`], the sender also
+        /// forwards messages.
+        channels: BTreeSet<Channels>,
+    },
+    /// Follows the timelines of the streams that a [`Select`](Self::Select) has added.
+    Selected {
+        /// The serial of that selection.
+        serial: u64,
+        /// Whether the sender is a custodian and knows every stream, so that no other answer is needed.
+        complete: bool,
+    },
+    /// Identifies the connected set of full members that the sender belongs to or is linked to.
+    Backbone(BackboneLabel),
 }
 
 /// The status that a neighbor reports about itself, such as its uptime and whether it is a custodian.
@@ -135,6 +155,7 @@ impl Extension {
             Self::EpochNotice(_) => Features::EPOCH_RECOVERY,
             Self::Stripe { .. } => Features::STRIPES,
             Self::Expulsions(_) => Features::EXPULSIONS,
+            Self::Select { .. } | Self::Selected { .. } | Self::Backbone(_) => Features::SELECTION,
         }
     }
 
@@ -172,6 +193,9 @@ impl Extension {
                 messages: Some(messages.to_proto()),
                 forwarder: Bytes::copy_from_slice(forwarder.as_bytes()),
             }),
+            Self::Select { serial, channels } => Kind::Select(selection::to_proto(*serial, channels)),
+            &Self::Selected { serial, complete } => Kind::Selected(proto::Selected { serial, complete }),
+            Self::Backbone(label) => Kind::Backbone(label.to_proto()),
         };
         let payload = proto::Extension { kind: Some(kind) }.encode_to_vec().into();
         ControlFrame::Direct { nonce: Self::NONCE, payload }
@@ -220,6 +244,11 @@ impl Extension {
                 messages: StreamRange::from_proto(&stripe.messages.unwrap_or_default())?,
                 forwarder: NodeId::decode("forwarder", &stripe.forwarder)?,
             },
+            Kind::Select(select) => {
+                Self::Select { serial: select.serial, channels: selection::from_proto(&select)? }
+            }
+            Kind::Selected(proto::Selected { serial, complete }) => Self::Selected { serial, complete },
+            Kind::Backbone(label) => Self::Backbone(BackboneLabel::from_proto(&label)?),
         }))
     }
 }

@@ -79,6 +79,9 @@ impl Features {
     /// Signed expulsions, which neighbors exchange in a mesh with certificates (docs/protocol.md section 12.3).
     pub const EXPULSIONS: Self = Self(1 << 12);
 
+    /// Selection: a selective member receives only the channels that it names (docs/protocol.md section 4.19).
+    pub const SELECTION: Self = Self(1 << 13);
+
     /// Every feature this release knows.
     pub const SUPPORTED: Self = Self(
         Self::NEIGHBORHOOD.0
@@ -95,6 +98,7 @@ impl Features {
             | Self::INTRODUCTIONS.0
             | Self::CUSTODY.0
             | Self::EXPULSIONS.0
+            | Self::SELECTION.0
             | Self::STRIPES.0,
     );
 

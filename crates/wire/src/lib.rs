@@ -96,6 +96,7 @@ mod rights;
 mod roster;
 mod scan;
 mod sealing;
+mod selection;
 mod sequence_set;
 mod stream;
 mod ticket;
@@ -165,6 +166,7 @@ pub use sealing::{
     Audience, Envelope, Exclusion, KeyEntry, KeyFrame, KeyGeneration, KeyId, KeyParcel, Recipient,
     SealedChannels, SealedMessage, SignedKeyEntry,
 };
+pub use selection::BackboneLabel;
 pub use sequence_set::SequenceSet;
 pub use stream::{Position, StreamId, StreamRange};
 pub use ticket::{ParseTicketError, Ticket, TicketError, TicketFacts, UnsignedTicket};

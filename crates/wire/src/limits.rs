@@ -110,6 +110,12 @@ pub const POSITIONS_MAX: usize = 256;
 /// [`DIRECT_PAYLOAD_MAX`] even if each stream has [`CHECKPOINTS_MAX`] checkpoints.
 pub const EXTENSION_STREAMS_MAX: usize = 64;
 
+/// Maximum number of channel names and patterns in a selection. That many of the longest fill half a control frame.
+pub const SELECTED_MAX: usize = 256;
+
+/// Maximum number of patterns in a selection. A neighbor matches each batch against all of them.
+pub const SELECTED_PATTERNS_MAX: usize = 64;
+
 /// Maximum number of checkpoints that a node reports for one stream. A checkpoint gives the minimum age of
 /// the messages up to a sequence number. The limit is enough for geometrically spaced ages from milliseconds
 /// to days.

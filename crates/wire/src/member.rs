@@ -111,6 +111,7 @@ impl MemberFacts {
             scope: None,
             websocket_url: None,
             intermittent: false,
+            selective: false,
             encoded: encoded.into(),
         }
     }
@@ -121,6 +122,7 @@ impl MemberFacts {
 pub struct UnsignedMember {
     websocket_url: Option<Box<WebSocketUrl>>,
     intermittent: bool,
+    selective: bool,
     archive: bool,
     scope: Option<Box<ArchiveScope>>,
     instance: Option<NonZeroU32>,
@@ -164,6 +166,15 @@ impl UnsignedMember {
         }
     }
 
+    /// Marks the node as [selective](MemberRecord::is_selective), unless the record would become too large.
+    #[must_use]
+    pub fn selective(self) -> Self {
+        match self.encode_with(&proto::MemberFacts { selective: true, ..Default::default() }) {
+            Some(encoded) => Self { selective: true, encoded, ..self },
+            None => self,
+        }
+    }
+
     /// Returns the encoded facts with more fields, if they fit. Concatenated protobuf messages merge.
     fn encode_with(&self, fields: &proto::MemberFacts) -> Option<Bytes> {
         let encoded = [&self.encoded[..], &fields.encode_to_vec()].concat();
@@ -186,6 +197,7 @@ impl UnsignedMember {
             scope: self.scope,
             websocket_url: self.websocket_url,
             intermittent: self.intermittent,
+            selective: self.selective,
             encoded: self.encoded,
             signature,
         }))
@@ -211,6 +223,7 @@ impl Eq for MemberRecord {}
 struct Signed {
     websocket_url: Option<Box<WebSocketUrl>>,
     intermittent: bool,
+    selective: bool,
     archive: bool,
     scope: Option<Box<ArchiveScope>>,
     instance: Option<NonZeroU32>,
@@ -264,6 +277,12 @@ impl MemberRecord {
     #[must_use]
     pub fn is_intermittent(&self) -> bool {
         self.0.intermittent
+    }
+
+    /// Returns whether the node receives only the channels that it selects.
+    #[must_use]
+    pub fn is_selective(&self) -> bool {
+        self.0.selective
     }
 
     /// Encodes the record for storage in a file.
@@ -329,9 +348,20 @@ impl MemberRecord {
         // An invalid URL is no error, because earlier releases forward records without checking it.
         let websocket_url = Some(&facts.websocket_url).filter(|url| !url.is_empty());
         let websocket_url = websocket_url.and_then(|url| url.parse().ok()).map(Box::new);
-        let (intermittent, facts) = (facts.intermittent, facts_from(facts)?);
-        let signed =
-            Signed { websocket_url, intermittent, archive, scope, instance, facts, encoded, signature };
+        let intermittent = facts.intermittent;
+        let selective = facts.selective;
+        let facts = facts_from(facts)?;
+        let signed = Signed {
+            websocket_url,
+            intermittent,
+            selective,
+            archive,
+            scope,
+            instance,
+            facts,
+            encoded,
+            signature,
+        };
         Ok(Self(Arc::new(signed)))
     }
 }

@@ -112,6 +112,7 @@ const LAYOUTS: &[Layout] = &[
             "chunked",
             "tree",
             "stripes",
+            "selection",
             "repair",
             "dispatch",
         ],

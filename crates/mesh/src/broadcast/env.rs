@@ -52,6 +52,12 @@ pub(crate) enum BroadcastEvent {
     /// The wait for a baseline is over. `from` is the link that delivered it, or `None` if the wait timed
     /// out.
     BaselineComplete { from: Option<LinkId> },
+    /// This selective node has begun or stopped to follow and forward every channel.
+    ForwardingChanged,
+    /// The timelines for this node's selection of channels have arrived.
+    SelectionAnswered,
+    /// A neighbor has changed its selection of channels. `widens` is set if it has added any.
+    NeighborSelected { link: LinkId, widens: bool },
     /// A neighbor forwarded messages that their publisher sent in an epoch that has since ended.
     StaleStream { link: LinkId, stream: StreamId },
     /// A neighbor forwarded messages of a publisher whose certificate is not known.

@@ -11,6 +11,7 @@
 //! |---|---|---|
 //! | `dispatch` | `Broadcast` | the types below, the receive path and the entry points |
 //! | `repair` | `LossRecovery` | loss detection, pulls and digests |
+//! | `selection` | `Selector`, `Exchange`, `Backbone` | the channels of selective members, and when they stand in |
 //! | `stripes` | `Striping` | the notices of striped batches |
 //! | `tree` | `Plumtree` | eager and lazy peers, announcements and interest |
 //! | `chunked` | `ChunkTransfers` | reassemblies and uploads of large messages |
@@ -28,6 +29,7 @@ mod chunked;
 mod dispatch;
 pub(crate) mod env;
 mod repair;
+mod selection;
 mod stream;
 mod stripes;
 mod tree;

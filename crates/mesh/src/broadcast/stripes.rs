@@ -324,7 +324,7 @@ pub(crate) fn send_striped(
     }
     env.cx.stats.batches_striped += 1;
     let notice = Extension::Stripe { messages, forwarder: via.peer };
-    for id in env.links.flooding_ids() {
+    for id in env.links.flooding().filter(|link| link.follows(&flood.stream)).map(|link| link.id) {
         env.links.send_extension(env.cx, id, &notice);
         if id == forwarder || !env.links.supports(id, Features::STRIPES) {
             push_stripe(env, parts, now, id, flood);
@@ -354,7 +354,7 @@ mod tests {
         for (forwarder, expected) in [(0, vec![2, 3]), (2, vec![])] {
             let mut lower = Lower::new();
             let parts = &mut StripingParts {
-                streams: &mut StreamTable::new(&lower.cx.config),
+                streams: &mut StreamTable::new(&lower.cx.config, lower.cx.me.node),
                 chunks: &mut ChunkTransfers::default(),
                 tree: &mut Plumtree::default(),
             };

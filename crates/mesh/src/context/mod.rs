@@ -10,6 +10,7 @@
 //! - Timers that expire together fire in the declaration order of `Timer`.
 //! - Outputs reach the driver in the order in which they were pushed.
 
+mod channel_map;
 mod dials;
 mod health;
 mod invariants;
@@ -32,6 +33,7 @@ use std::time::Duration;
 
 use peerchannel_wire::{ChannelName, ControlFrame, StreamId, limits};
 
+pub(crate) use self::channel_map::ChannelMap;
 pub(crate) use self::dials::{CandidateKey, Dial, DialPurpose};
 use self::health::Health;
 pub(crate) use self::health::LATE;

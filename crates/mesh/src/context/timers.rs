@@ -104,6 +104,8 @@ pub(crate) enum Timer {
     Lag,
     /// Sends more of the paced control frames.
     Pacing,
+    /// Decides whether a selective node stands in, and sends the frames about selections that a rate limit delayed.
+    Selection,
 }
 
 /// Sentinel for a timer that is not set.
@@ -179,6 +181,7 @@ impl Timer {
             Self::Serve(link) => return Slot::Link(*link, 3),
             Self::GossipFlush(link) => return Slot::Link(*link, 4),
             Self::Sign(_)
+            | Self::Selection
             | Self::Repair(_)
             | Self::Suspect(_)
             | Self::Probe(..)

@@ -137,6 +137,9 @@ impl Histories {
             return;
         };
         let channel = fetch.channel.clone();
+        if env.broadcast.streams().selection().is_pending(&channel) {
+            return;
+        }
         fetch.begin(now, wall_ms, env.broadcast.streams().positions_in(&channel));
         let part = part_of(fetch);
         let (ranges, ends) = self.list_history(env, now, &channel, part);

@@ -13,7 +13,7 @@ use peerchannel_wire::{
 
 use super::reader::CLOCKS_DIFFER_MS;
 use super::{Env, Histories};
-use crate::broadcast::{Inbound, broadcast_env};
+use crate::broadcast::broadcast_env;
 use crate::context::{Paced, united};
 use crate::input::LinkId;
 use crate::links::Level;
@@ -140,12 +140,17 @@ impl Histories {
             let Some(retained) = value.or_else(|| env.store.find(&stream, first)) else {
                 // Do not fetch for a subscribed channel: live delivery would stall behind the old messages.
                 let reads = env.broadcast.is_subscribed(&stream.channel);
-                let skipped = |inbound: &Inbound| inbound.was_skipped(first);
-                if !reads && env.broadcast.streams().get(&stream).is_some_and(skipped) {
+                let fetchable = env
+                    .broadcast
+                    .streams()
+                    .fetchable(&stream)
+                    .filter(|(_, through)| !reads && first <= *through);
+                if fetchable.is_some_and(|(after, _)| after < first) {
                     env.broadcast.fetch_skipped(&mut broadcast_env!(env), now, &stream, first);
                     return answer.later.extend(named(first, last));
                 }
                 let end = env.store.next_after(&stream, first).map_or(last, Sequence::previous).min(last);
+                let end = fetchable.map_or(end, |(after, _)| end.min(after));
                 let inbound = env.broadcast.streams().get(&stream);
                 let barred = inbound.and_then(|inbound| inbound.barred_through(first));
                 let had = env.broadcast.streams().position_of(env.cx, &stream);

@@ -80,6 +80,7 @@ impl Links {
             low_power: false,
             peer_low_power: false,
             intermittent: false,
+            selection: None,
             verdict: None,
             status: NeighborStatus::default(),
             ping: None,

@@ -31,11 +31,12 @@ use std::time::Duration;
 
 use peerchannel_wire::{
     Balance, Connect, Coordinate, DataLane, DisconnectReason, Epoch, Features, LinkKind, LinkNumber,
-    LinkPurpose, NodeId,
+    LinkPurpose, NodeId, StreamId,
 };
 
 use super::status::NeighborStatus;
 use super::vivaldi::RoundTrips;
+use crate::context::ChannelMap;
 use crate::input::{DialId, LinkId};
 use crate::output::NeighborLoss;
 use crate::time::Time;
@@ -109,6 +110,8 @@ pub(crate) struct Link {
     pub(crate) peer_low_power: bool,
     /// Whether the peer may stop at any time, so that nothing should wait for it.
     pub(crate) intermittent: bool,
+    /// The channels that a selective peer receives, which are none until it says so. `None` for a full member.
+    pub(crate) selection: Option<ChannelMap<()>>,
     /// The reason that `Event::NeighborDown` will report, if it was determined before the link closed.
     pub(crate) verdict: Option<NeighborLoss>,
     pub(crate) status: NeighborStatus,
@@ -165,6 +168,23 @@ impl Link {
                 self.state,
                 LinkState::Awaiting | LinkState::Connecting | LinkState::Testing { .. } | LinkState::Up
             )
+    }
+
+    /// Returns whether the peer receives and forwards every channel.
+    pub(crate) fn has_all_channels(&self) -> bool {
+        self.selection.as_ref().is_none_or(ChannelMap::has_all)
+    }
+
+    /// Returns whether the peer follows a stream.
+    pub(crate) fn follows(&self, stream: &StreamId) -> bool {
+        self.selection
+            .as_ref()
+            .is_none_or(|selection| stream.origin == self.peer || selection.includes(&stream.channel))
+    }
+
+    /// Returns whether the peer sends all messages of `origin` on, so that it can be a parent in their tree.
+    pub(crate) fn forwards(&self, origin: NodeId) -> bool {
+        self.has_all_channels() || self.peer == origin
     }
 
     /// Returns whether the link was opened to heal a partition and is still protected from pruning.

@@ -50,6 +50,7 @@ pub(crate) struct NeighborStatus {
     /// This node's own absence, and the time since the neighbor failed.
     separations: Vec<Separation>,
     joined: Option<Moment>,
+    forgotten: Option<Moment>,
     transient: bool,
     leaving: bool,
 }
@@ -63,6 +64,7 @@ impl NeighborStatus {
     /// send it the publish times (timelines) of its streams.
     pub(crate) fn update(&mut self, now: Time, status: PeerStatus) -> bool {
         (self.transient, self.leaving) = (!status.custodian, status.leaving);
+        self.forgotten = status.forgotten_age.map(|age| Moment::at(now).minus(age));
         let first = self.joined.is_none();
         self.joined.get_or_insert(Moment::at(now).minus(status.uptime).minus(TRANSIT_MAX));
         first && (status.was_offline || self.arrival != Arrival::Connected)
@@ -94,6 +96,11 @@ impl NeighborStatus {
     /// Returns the earliest time at which the neighbor may have joined.
     pub(crate) const fn joined(&self) -> Option<Moment> {
         self.joined
+    }
+
+    /// Returns the time of the newest message that the neighbor has forgotten.
+    pub(crate) const fn forgotten(&self) -> Option<Moment> {
+        self.forgotten
     }
 
     pub(crate) fn is_joining(&self) -> bool {

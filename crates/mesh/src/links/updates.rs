@@ -5,17 +5,19 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use peerchannel_wire::{
-    ControlFrame, Extension, Features, LinkKind, NodeAddress, PeerStatus, RelayAddress, StreamRange,
+    ControlFrame, Extension, Features, LinkKind, NodeAddress, PeerStatus, RelayAddress, StreamId, StreamRange,
 };
 
 use super::Links;
 use super::link::Level;
-use crate::context::{Context, Paced};
+use crate::context::{ChannelMap, Context, Paced};
 use crate::input::LinkId;
 use crate::time::Time;
 
 /// The effects of a neighbor's status frame.
 pub(crate) struct StatusChange {
+    /// Whether it is the first on the link.
+    pub(crate) first: bool,
     /// Whether the neighbor has become a custodian.
     pub(crate) promoted: bool,
     /// Whether the neighbor may have missed messages. If so, this node must send it the publish times
@@ -46,6 +48,17 @@ impl Links {
         }
     }
 
+    pub(crate) fn set_selection(&mut self, id: LinkId, selection: ChannelMap<()>) {
+        if let Some(link) = self.get_mut(id).filter(|link| link.features.contains(Features::SELECTION)) {
+            link.selection = Some(selection);
+        }
+    }
+
+    /// Returns whether the peer of a link follows a stream.
+    pub(crate) fn follows(&self, id: LinkId, stream: &StreamId) -> bool {
+        self.get(id).is_some_and(|link| link.follows(stream))
+    }
+
     pub(crate) fn set_peer_low_power(&mut self, id: LinkId) {
         if let Some(link) = self.get_mut(id) {
             (link.low_power, link.peer_low_power) = (true, true);
@@ -70,6 +83,7 @@ impl Links {
         let promoted = status.custodian && !known.is_custodian();
         let forgot = known.expired_while_partitioned(now, link_age, status);
         Some(StatusChange {
+            first: known.joined().is_none(),
             promoted,
             missed: known.update(now, status),
             forgotten: status.forgotten_age.filter(|_| forgot),

@@ -147,6 +147,9 @@ impl Membership {
         if cx.config.intermittent {
             unsigned = unsigned.intermittent();
         }
+        if cx.config.selective {
+            unsigned = unsigned.selective();
+        }
         if let Some(url) = &self.websocket_url {
             unsigned = unsigned.with_websocket_url(url);
         }

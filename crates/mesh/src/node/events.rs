@@ -130,6 +130,22 @@ impl Node {
                     self.membership.on_baseline_known(&mut membership_env!(self), now, from);
                 }
             }
+            BroadcastEvent::ForwardingChanged => {
+                self.publish.on_forwarding_changed(&mut publish_env!(self), now);
+            }
+            BroadcastEvent::SelectionAnswered => {
+                if self.broadcast.knows_baseline() {
+                    self.history.begin_histories(&mut history_env!(self), now);
+                    self.broadcast.release_held(&mut broadcast_env!(self), now);
+                }
+                self.publish.on_selection_answered(&mut publish_env!(self), now);
+            }
+            BroadcastEvent::NeighborSelected { link, widens } => {
+                if widens {
+                    self.publish.on_neighbor_widened(&mut publish_env!(self), now, link);
+                }
+                self.publish.on_neighbor_selected(&mut publish_env!(self));
+            }
             BroadcastEvent::StaleStream { link, stream } => self.epochs.report_remembered_epoch(
                 &mut epochs_env!(self),
                 now,

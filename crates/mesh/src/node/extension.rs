@@ -52,6 +52,16 @@ impl Node {
             Extension::Stripe { messages, forwarder } => {
                 self.broadcast.on_stripe(&mut broadcast_env!(self), now, from, messages, forwarder);
             }
+            Extension::Select { serial, channels } => {
+                self.links.set_selection(from, channels.into_iter().collect());
+                self.broadcast.on_select(&mut broadcast_env!(self), now, from, serial);
+            }
+            Extension::Selected { serial, complete } => {
+                self.broadcast.on_selected(&mut broadcast_env!(self), now, from, serial, complete);
+            }
+            Extension::Backbone(label) => {
+                self.broadcast.on_backbone(&mut broadcast_env!(self), now, from, label);
+            }
             _ => {}
         }
     }
@@ -64,6 +74,10 @@ impl Node {
         if change.missed {
             self.broadcast.send_missed_timelines(&mut broadcast_env!(self), now, from);
         }
+        if change.first {
+            self.broadcast.offer_unselected(&mut broadcast_env!(self), now, from);
+        }
+        self.broadcast.update_selection(&mut broadcast_env!(self), now);
         if change.promoted {
             self.history.request_lists(&mut history_env!(self), now, from);
         }

@@ -48,7 +48,7 @@ impl Node {
         match frame {
             ControlFrame::Disconnect(disconnect) => self.on_disconnect(now, id, &disconnect),
             ControlFrame::Ping(nonce) => {
-                let balance = self.overlay.balance(&overlay_env!(self));
+                let balance = self.overlay.balance(&overlay_env!(self), id);
                 self.links.on_ping(&mut self.cx, now, id, nonce, balance);
             }
             ControlFrame::Pong(pong) => {

@@ -9,7 +9,7 @@ use peerchannel_wire::{
 
 use super::Node;
 use crate::broadcast::broadcast_env;
-use crate::context::DialPurpose;
+use crate::context::{ChannelMap, DialPurpose};
 use crate::direct::direct_env;
 use crate::epochs::{REDIAL_DISPLACED, epochs_env};
 use crate::history::history_env;
@@ -277,6 +277,9 @@ impl Node {
         if member.is_intermittent() {
             self.links.set_intermittent(id);
         }
+        if member.is_selective() {
+            self.links.set_selection(id, ChannelMap::default());
+        }
         self.membership.on_member_statement(&mut membership_env!(self), now, id, member, MemberStatus::Alive);
         self.link_up(now, id, status);
         if apart && self.links.get(id).is_some_and(Link::carries_floods) {
@@ -304,6 +307,7 @@ impl Node {
         self.publish.send_status(&mut publish_env!(self), now, id);
         self.broadcast.note_online(now);
         self.publish.custodians_changed(&mut self.cx, now);
+        self.broadcast.update_selection(&mut broadcast_env!(self), now);
         if joining {
             self.broadcast.send_or_defer_baseline(&mut broadcast_env!(self), now, id);
         }

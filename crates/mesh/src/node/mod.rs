@@ -91,8 +91,11 @@ impl Node {
         seed: [u8; 32],
         now: Time,
     ) -> Result<Self, ConfigError> {
-        let config: Arc<Config> = config.into();
+        let mut config: Arc<Config> = config.into();
         config.validate()?;
+        if config.standalone && config.selective {
+            Arc::make_mut(&mut config).selective = false;
+        }
         let mut cx = Context::new(config, me, Rng::fork(seed, 0), now);
         let instance = instance_of(seed);
         let mut node = Self {

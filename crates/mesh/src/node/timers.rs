@@ -88,6 +88,7 @@ impl Node {
                 Timer::FlapDamping(node) => self.membership.on_damping_expired(&mut self.cx, node),
                 Timer::Introduce(node) => self.direct.on_head_start_over(&mut direct_env!(self), now, node),
                 Timer::Custody => self.publish.after_acknowledgement(&mut publish_env!(self), now),
+                Timer::Selection => self.broadcast.update_selection(&mut broadcast_env!(self), now),
                 Timer::Timelines(link) => {
                     self.broadcast.flush_timelines(&mut broadcast_env!(self), now, link);
                 }

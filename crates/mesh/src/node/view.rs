@@ -42,6 +42,7 @@ impl Node {
         Stats {
             neighbors: self.links.flooding().count() as u64,
             members: self.membership.members().alive() as u64 + 1,
+            selecting: u64::from(!self.broadcast.streams().selection().has_all()),
             retained_bytes: self.store.bytes() as u64,
             held_back_bytes: self.broadcast.streams().held_bytes() as u64,
             streams: (self.broadcast.streams().len() + self.publish.channel_count()) as u64,

@@ -17,6 +17,7 @@ use peerchannel_wire::{LinkKind, NodeAddress, NodeId};
 use super::bootstrap::DIAL_DEFERRAL;
 use super::candidate::Source;
 use super::certificate_limit::SearchBackoff;
+use super::full_members::needs_as_full_neighbor;
 use super::quota::Healers;
 use super::sampler::Sampler;
 use super::swap::{SWAP_INTERVAL_FIRST, Swap};
@@ -67,6 +68,8 @@ pub(crate) struct Neighborhood {
     /// Backoff between dials in search of better neighbors. This node makes such dials while too few of its
     /// neighbors deliver messages.
     pub(super) deliverers: SearchBackoff,
+    /// Backoff between dials in search of full members.
+    pub(super) full_members: SearchBackoff,
     /// Nodes that this node prefers to dial, oldest first. Each was recommended by a neighbor that has proved
     /// to deliver messages.
     pub(super) named: VecDeque<NodeAddress>,
@@ -96,6 +99,7 @@ impl Neighborhood {
             trials: TokenBucket::default(),
             beside: SearchBackoff::default(),
             deliverers: SearchBackoff::default(),
+            full_members: SearchBackoff::default(),
             named: VecDeque::new(),
             awaits_baseline: false,
             rotation: None,
@@ -175,12 +179,16 @@ impl Overlay {
         }
     }
 
-    /// Returns whether a link may be replaced by one with a lower RTT. Near links are always replaceable.
+    /// Returns whether a link may be replaced by one with a lower RTT. Near links are, unless they lead to one of
+    /// this node's few full neighbors.
     ///
     /// An inbound far link is replaceable only if this node's far links alone exceed its neighbor target.
     /// Dropping such a link forces the peer to dial a replacement, so it should be rare. If the threshold
     /// were a quarter lower, one node in three would exceed it by chance.
     pub(super) fn is_replaceable(&self, env: &Env<'_>, link: &Link) -> bool {
+        if needs_as_full_neighbor(env, link) {
+            return false;
+        }
         match link.kind {
             LinkKind::Near => true,
             LinkKind::Trial => false,

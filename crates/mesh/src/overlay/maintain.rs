@@ -174,9 +174,9 @@ impl Overlay {
                 break;
             }
             // Far links come only from this node's own sampler, so a recommended node gets a near link.
-            let deliverer = self.choose_deliverer(env, now);
-            let kind = if deliverer.is_some() { LinkKind::Near } else { self.kind_wanted(env, now) };
-            let key = deliverer.or_else(|| self.choose(env, now, kind));
+            let preferred = self.choose_deliverer(env, now).or_else(|| self.choose_full_member(env, now));
+            let kind = if preferred.is_some() { LinkKind::Near } else { self.kind_wanted(env, now) };
+            let key = preferred.or_else(|| self.choose(env, now, kind));
             let dialed = key.and_then(|key| self.dial(env, now, key, kind)).is_some();
             // Clear the deadline even without a candidate, or it would fire again immediately.
             if self.neighborhood.top_up.is_some_and(|at| at <= now) {
@@ -201,6 +201,7 @@ impl Overlay {
             self.neighborhood.top_up,
             Some(self.neighborhood.beside.at).filter(|at| *at > now),
             Some(self.neighborhood.deliverers.at).filter(|at| *at > now),
+            Some(self.neighborhood.full_members.at).filter(|at| *at > now),
             env.policy.is_eclipsed(env.links, now).then(|| now + Duration::from_millis(500)),
             self.next_shed(env, now),
             self.join_grace_until(env).filter(|end| *end > now),
@@ -221,6 +222,9 @@ impl Overlay {
         let linked = env.links.iter().filter(|link| link.counts() && (link.is_up() || link.opened_by_us()));
         let have = linked.filter(own).count() + self.passive.promising(now);
         let healing = env.links.flooding().filter(own).filter(|link| link.is_healing(now)).count();
+        if self.wants_full_member(env, now) {
+            return true;
+        }
         if self.join_grace_until(env).is_some_and(|end| now < end) {
             return have < self.initial_links(env.cx) || self.seeks_established(env, now, have);
         }

@@ -16,6 +16,7 @@ mod candidate;
 mod certificate_limit;
 mod custodians;
 mod dialing;
+mod full_members;
 mod kinds;
 mod liveness;
 mod maintain;

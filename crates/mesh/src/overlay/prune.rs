@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use peerchannel_wire::{Balance, LinkKind};
 
+use super::full_members::needs_as_full_neighbor;
 use super::selection::Rating;
 use super::swap::LINK_AGE_MIN;
 use super::{Env, Overlay, OverlayEvent};
@@ -188,7 +189,9 @@ impl Overlay {
         let above_high = self.is_above_high(env, now);
         // An inbound far link protects its opener from eclipse, so drop it only above the high limit.
         let chosen = link.kind == LinkKind::Far && !link.opened_by_us();
-        let able = self.is_replaceable(env, link) || (above_high && chosen) || opened_to_heal(now, link);
+        let able = self.is_replaceable(env, link)
+            || (above_high && chosen && !needs_as_full_neighbor(env, link))
+            || opened_to_heal(now, link);
         let lived = now.since(link.since) >= if above_high { LINK_AGE_MIN_ABOVE_HIGH } else { LINK_AGE_MIN };
         let able = able && self.rating(env, now, link) != Rating::Delivers;
         self.lasting_links(env.links, now) > self.wanted(env) && able && lived && !link.is_healing(now)
@@ -218,8 +221,12 @@ impl Overlay {
         self.is_above_high(env, now) && link.balance.is_some() && now.since(link.measured) >= pause
     }
 
-    /// Returns by how many links this node exceeds `neighbors_low`, and by how many it exceeds its target.
-    pub(crate) fn balance(&self, env: &Env<'_>) -> Balance {
+    /// Returns by how many links this node exceeds `neighbors_low`, and by how many it exceeds its target. The
+    /// neighbor `asker` is told that there are none if this node needs it as a full member.
+    pub(crate) fn balance(&self, env: &Env<'_>, asker: LinkId) -> Balance {
+        if env.links.get(asker).is_some_and(|link| needs_as_full_neighbor(env, link)) {
+            return Balance { spare: 0, surplus: 0 };
+        }
         // Links opened to heal a partition must not cause other links to be pruned.
         let links = env.links.flooding().filter(|link| !link.opened_to_heal).count();
         let above = |limit: usize| u32::try_from(links.saturating_sub(limit)).unwrap_or(u32::MAX);

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use peerchannel_wire::{Connect, Features, LinkKind, NodeId, RefuseReason};
 
+use super::full_members::lacks_full_neighbors;
 use super::swap::gains;
 use super::{Env, Overlay};
 use crate::context::TokenBucket;
@@ -120,7 +121,7 @@ impl Overlay {
 
     /// Returns whether this node should report a shortage of neighbors when it dials a peer.
     pub(crate) fn is_lacking(&self, env: &Env<'_>, now: Time) -> bool {
-        self.neighborhood.lacking || self.lacks_deliverers(env, now)
+        self.neighborhood.lacking || self.lacks_deliverers(env, now) || lacks_full_neighbors(env)
     }
 
     /// Decides whether this node has a neighbor slot for an inbound link, given its current `neighbors`.

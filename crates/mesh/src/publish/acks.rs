@@ -306,8 +306,11 @@ pub(super) fn commits_alone(env: &Env<'_>) -> bool {
 }
 
 /// Returns the last sequence that a neighbor has acknowledged in one of this node's channels. Returns `None`
-/// if the neighbor may be ignoring the channel, because it runs an old release with a stream limit.
+/// if the neighbor has not selected the channel, or runs an old release with a stream limit and may be ignoring it.
 fn owed_ack(env: &Env<'_>, link: &Link, channel: &ChannelName) -> Option<Sequence> {
+    if link.selection.as_ref().is_some_and(|selection| !selection.includes(channel)) {
+        return None;
+    }
     let acked = env.broadcast.acked_by(link.id, channel);
     let refused = acked == Sequence::ZERO
         && env.broadcast.streams().exceeds_legacy_limit(env.cx, link, env.cx.me.node, env.cx.me.epoch);

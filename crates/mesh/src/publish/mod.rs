@@ -20,6 +20,7 @@ mod hold;
 mod legacy;
 mod outgoing;
 mod receipts;
+mod selection;
 mod send;
 mod striping;
 mod window;

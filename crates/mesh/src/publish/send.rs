@@ -102,6 +102,10 @@ impl Publisher {
             let stamp_ms = stamp_ms.unwrap_or_else(|| env.store.value_stamp(&stream, &key, wall_ms));
             stamp_ms.max(previous.unwrap_or_default())
         });
+        if stamp_ms.is_some() {
+            // The next value must be dated after those that others write meanwhile.
+            env.broadcast.pin_channel(env.cx, channel);
+        }
         let published_ms = stamp_ms.unwrap_or(wall_ms);
         let sequence = if verdict.propagates() {
             let message = Unsent {

@@ -933,6 +933,9 @@ pub struct MemberFacts {
     /// The node may stop at any time, like a browser tab. Publishers do not wait for it.
     #[prost(bool, tag = "14")]
     pub intermittent: bool,
+    /// The node receives only the channels that it names in `Select`.
+    #[prost(bool, tag = "15")]
+    pub selective: bool,
 }
 /// Identifies an archive's store and the channels that it stores.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1642,7 +1645,10 @@ impl ExpulsionsKind {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Extension {
-    #[prost(oneof = "extension::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13")]
+    #[prost(
+        oneof = "extension::Kind",
+        tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 14, 15, 16"
+    )]
     pub kind: ::core::option::Option<extension::Kind>,
 }
 /// Nested message and enum types in `Extension`.
@@ -1678,6 +1684,13 @@ pub mod extension {
         ExpulsionPull(super::ExpulsionPull),
         #[prost(message, tag = "13")]
         Expulsions(super::Expulsions),
+        /// Feature *selection* (features bit 13).
+        #[prost(message, tag = "14")]
+        Select(super::Select),
+        #[prost(message, tag = "15")]
+        Selected(super::Selected),
+        #[prost(message, tag = "16")]
+        Backbone(super::Backbone),
     }
 }
 /// Announces that the sender sends one of its own batches to a single neighbor, which forwards the
@@ -1753,6 +1766,46 @@ pub struct CustodyReply {
     /// At most 64.
     #[prost(message, repeated, tag = "2")]
     pub positions: ::prost::alloc::vec::Vec<Position>,
+}
+/// The channels that a selective member receives on this link. It replaces the previous selection.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Select {
+    /// Increases with each change.
+    #[prost(uint64, tag = "1")]
+    pub serial: u64,
+    /// The sender receives and forwards every channel.
+    #[prost(bool, tag = "2")]
+    pub everything: bool,
+    /// At most 256 names and patterns together, of which at most 64 are patterns.
+    #[prost(string, repeated, tag = "3")]
+    pub channels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "4")]
+    pub patterns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Follows the timelines of the streams that a `Select` has added.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Selected {
+    #[prost(uint64, tag = "1")]
+    pub serial: u64,
+    /// The sender is a custodian and knows every stream, so no other answer is needed.
+    #[prost(bool, tag = "2")]
+    pub complete: bool,
+}
+/// Identifies the connected set of full members that the sender belongs to or is linked to.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Backbone {
+    /// The node id and epoch of the oldest full member of the set. Empty: there is no such set.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub root: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    /// The number of links to the root. 0 from a selective member.
+    #[prost(uint32, tag = "3")]
+    pub distance: u32,
+    /// The sender has a neighbor that is a full member and a custodian. Set only for a selective
+    /// receiver.
+    #[prost(bool, tag = "4")]
+    pub has_custodian: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LaneHeader {

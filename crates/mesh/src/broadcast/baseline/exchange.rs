@@ -71,25 +71,27 @@ impl JoinBaseline {
         now: Time,
         id: LinkId,
     ) -> Option<BroadcastEvent> {
-        let own = streams.local().committed_positions(env.cx);
+        let link = env.links.get(id)?;
+        self.peers.of_mut(link).deferred_baseline = Some(streams.local().committed_positions(env.cx));
         if self.known {
-            self.send_baseline(env, streams, now, id, own);
+            self.send_deferred(env, streams, now);
             return None;
-        }
-        if let Some(link) = env.links.get(id) {
-            self.peers.of_mut(link).deferred_baseline = Some(own);
         }
         Some(self.await_baseline(env.cx, now))
     }
 
-    /// Sends the baselines that neighbors have been waiting for. Called once this node knows its own
-    /// baseline.
+    /// Sends the baselines that neighbors have been waiting for, if this node knows all streams. A selective
+    /// neighbor must have named its channels first.
     pub(crate) fn send_deferred(&mut self, env: &mut Env<'_>, streams: &StreamTable, now: Time) {
-        for id in env.links.flooding_ids() {
-            if let Some(own) =
-                env.links.get(id).and_then(|link| self.peers.of_mut(link).deferred_baseline.take())
+        if !self.knows_all(streams) {
+            return;
+        }
+        for link in env.links.flooding() {
+            let neighbor = self.peers.of_mut(link);
+            if (link.selection.is_none() || neighbor.has_selected)
+                && let Some(own) = neighbor.deferred_baseline.take()
             {
-                self.send_baseline(env, streams, now, id, own);
+                self.send_baseline(env, streams, now, link.id, own);
             }
         }
     }

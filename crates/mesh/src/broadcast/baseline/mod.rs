@@ -8,19 +8,19 @@
 mod absence;
 mod exchange;
 mod reconnect;
+mod selected;
 mod timeline_queue;
 mod timelines;
 
-use std::collections::BTreeMap;
-
-use peerchannel_wire::{Channels, Position};
+use peerchannel_wire::{Position, StreamId};
 
 pub(crate) use self::absence::Absence;
 pub(crate) use self::exchange::{Discovery, is_presumed_history, skip_if_history};
 pub(crate) use self::reconnect::is_returning;
 use self::timeline_queue::TimelineQueue;
 pub(crate) use self::timelines::{TimelineOutcome, needs_timeline, request_timeline};
-use crate::context::{Depth, Moment};
+use crate::broadcast::stream::StreamTable;
+use crate::context::{ChannelMap, Depth, Moment};
 use crate::input::LinkId;
 use crate::links::{Links, PerLink};
 use crate::time::Time;
@@ -39,7 +39,7 @@ pub(crate) struct JoinBaseline {
     absence: Absence,
     /// For each subscribed channel or pattern, the earliest time from which a subscription needs every
     /// message.
-    wanted_since: BTreeMap<Channels, Moment>,
+    wanted_since: ChannelMap<Moment>,
     peers: PerLink<Neighbor>,
 }
 
@@ -53,6 +53,8 @@ struct Neighbor {
     /// Whether the neighbor's baseline is only provisional, because the neighbor was not a custodian when it
     /// sent it. The message ages in such a baseline may be outdated.
     provisional_baseline: bool,
+    /// Whether the neighbor is selective and has named its channels.
+    has_selected: bool,
     timelines: TimelineQueue,
 }
 
@@ -63,7 +65,7 @@ impl JoinBaseline {
             waiting_since: None,
             last_full_frame: None,
             absence: Absence::new(joined),
-            wanted_since: BTreeMap::new(),
+            wanted_since: ChannelMap::default(),
             peers: PerLink::default(),
         }
     }
@@ -74,6 +76,16 @@ impl JoinBaseline {
 
     pub(crate) const fn is_known(&self) -> bool {
         self.known
+    }
+
+    /// Returns whether this node knows where a stream's channel begins for it, so that it may deliver the stream.
+    pub(crate) fn is_known_in(&self, streams: &StreamTable, stream: &StreamId) -> bool {
+        self.known && !streams.selection().is_pending(&stream.channel)
+    }
+
+    /// Returns whether this node knows the streams of every channel, and so can give a neighbor a baseline.
+    pub(crate) fn knows_all(&self, streams: &StreamTable) -> bool {
+        self.known && streams.selection().has_all() && streams.selection().is_settled()
     }
 
     pub(crate) const fn absence(&self) -> &Absence {

@@ -17,7 +17,8 @@ fn at(secs: u64) -> Time {
 #[test]
 fn stream_starts_after_its_baseline_position() {
     let mut lower = Lower::new();
-    let (baseline, mut streams) = (JoinBaseline::new(at(0)), StreamTable::new(&lower.cx.config));
+    let (baseline, mut streams) =
+        (JoinBaseline::new(at(0)), StreamTable::new(&lower.cx.config, lower.cx.me.node));
     let (remote, own) = (lower.stream(1), lower.stream(0));
     let positions = [&remote, &own].map(|stream| Position { stream: stream.clone(), contiguous: seq(5) });
     baseline.on_positions(&mut lower.cx, &mut streams, at(0), LinkId(1), &positions);
@@ -28,7 +29,8 @@ fn stream_starts_after_its_baseline_position() {
 #[test]
 fn node_stops_waiting_for_a_baseline_if_all_its_neighbors_are_joining() {
     let mut lower = Lower::new();
-    let (mut baseline, streams) = (JoinBaseline::new(at(0)), StreamTable::new(&lower.cx.config));
+    let (mut baseline, streams) =
+        (JoinBaseline::new(at(0)), StreamTable::new(&lower.cx.config, lower.cx.me.node));
     let discovery = Discovery { asking: false, in_parts: false };
     for link in 1..=3 {
         assert!(

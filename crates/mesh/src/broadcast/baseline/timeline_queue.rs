@@ -3,14 +3,16 @@
 
 use std::collections::BTreeSet;
 
-use peerchannel_wire::StreamId;
 use peerchannel_wire::limits::EXTENSION_STREAMS_MAX;
+use peerchannel_wire::{Extension, StreamId};
 
 /// The streams whose timelines (positions and message ages) this node has yet to send to one neighbor.
 #[derive(Debug, Default)]
 pub(crate) struct TimelineQueue {
     streams: BTreeSet<StreamId>,
     ends_baseline: bool,
+    /// The answer to the neighbor's selection, which must follow the queued timelines.
+    answer: Option<Extension>,
     congested: bool,
 }
 
@@ -31,13 +33,17 @@ impl TimelineQueue {
         self.ends_baseline = true;
     }
 
+    pub(super) fn end_with_answer(&mut self, answer: Extension) {
+        self.answer = Some(answer);
+    }
+
     pub(super) const fn set_congested(&mut self, congested: bool) {
         self.congested = congested;
     }
 
     /// Returns whether the next frame of queued timelines can be sent now.
     pub(super) fn is_ready(&self) -> bool {
-        !self.congested && (self.ends_baseline || !self.streams.is_empty())
+        !self.congested && (self.ends_baseline || self.answer.is_some() || !self.streams.is_empty())
     }
 
     /// Removes and returns the streams whose timelines go into the next frame. Also returns whether that
@@ -47,6 +53,11 @@ impl TimelineQueue {
         if !self.streams.is_empty() {
             return (streams, false);
         }
-        (streams, std::mem::take(self).ends_baseline)
+        (streams, std::mem::take(&mut self.ends_baseline))
+    }
+
+    /// Returns the answer to the neighbor's selection, once no timeline precedes it.
+    pub(super) fn take_answer(&mut self) -> Option<Extension> {
+        if self.streams.is_empty() { self.answer.take() } else { None }
     }
 }

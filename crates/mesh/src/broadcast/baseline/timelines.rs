@@ -115,6 +115,9 @@ impl JoinBaseline {
         now: Time,
         stream: &StreamId,
     ) {
+        if !streams.selection().has_all() {
+            return;
+        }
         let Some(inbound) = streams.get(stream) else { return };
         let concerned: Vec<LinkId> = env
             .links
@@ -167,12 +170,14 @@ impl JoinBaseline {
         id: LinkId,
         ids: impl IntoIterator<Item = StreamId>,
     ) {
-        let known = ids.into_iter().filter(|stream| streams.timeline_of(env.cx, stream).is_some()).collect();
+        let Some(link) = env.links.get(id).filter(|link| link.features.contains(Features::CUSTODY)) else {
+            return;
+        };
+        let is_known = |stream: &StreamId| streams.timeline_of(env.cx, stream).is_some();
+        let known = ids.into_iter().filter(|stream| link.follows(stream) && is_known(stream)).collect();
         let limit = env.cx.config.streams_max + env.cx.config.channels_per_join();
-        if let Some(link) = env.links.get(id).filter(|link| link.features.contains(Features::CUSTODY)) {
-            self.peers.of_mut(link).timelines.extend(known, limit);
-            self.schedule_timelines(env, now, id);
-        }
+        self.peers.of_mut(link).timelines.extend(known, limit);
+        self.schedule_timelines(env, now, id);
     }
 
     pub(crate) fn on_control_level(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, level: Level) {
@@ -204,10 +209,8 @@ impl JoinBaseline {
             .links
             .get(id)
             .filter(|link| link.carries_floods() && self.peers.of(link).timelines.is_ready());
-        let Some((ids, ends_baseline)) = link.map(|link| self.peers.of_mut(link).timelines.next_frame())
-        else {
-            return;
-        };
+        let Some(queue) = link.map(|link| &mut self.peers.of_mut(link).timelines) else { return };
+        let (ids, ends_baseline) = queue.next_frame();
         let export = |stream| {
             let (contiguous, timeline) = streams.timeline_of(env.cx, &stream)?;
             Some(StreamTimeline {
@@ -215,8 +218,13 @@ impl JoinBaseline {
                 checkpoints: timeline.export(now, contiguous),
             })
         };
-        let timelines = ids.into_iter().filter_map(export).collect();
-        env.links.send_extension(env.cx, id, &Extension::Timelines { streams: timelines, ends_baseline });
+        if !ids.is_empty() || ends_baseline {
+            let timelines = ids.into_iter().filter_map(export).collect();
+            env.links.send_extension(env.cx, id, &Extension::Timelines { streams: timelines, ends_baseline });
+        }
+        if let Some(answer) = queue.take_answer() {
+            env.links.send_extension(env.cx, id, &answer);
+        }
         self.schedule_timelines(env, now + FRAME_PAUSE, id);
     }
 
@@ -243,8 +251,14 @@ impl JoinBaseline {
         if history < *contiguous {
             streams.readmit(stream.origin, stream.epoch);
         }
-        let joining = !self.known;
+        let joining = !self.is_known_in(streams, stream);
         let may_skip = joining || self.may_skip_late(env, streams, now, &received.position, &timeline);
+        let unselected = match streams.skippable_before(now, stream) {
+            Some(since) if joining || !self.is_wanted(&received.position, &timeline) => {
+                timeline.before(since)
+            }
+            _ => Sequence::ZERO,
+        };
         let inbound = match streams.follow(stream, Sequence::ZERO, Evidence::Advertised, now) {
             Ok(inbound) => inbound,
             Err(FollowError::Full) => {
@@ -255,13 +269,20 @@ impl JoinBaseline {
                 }
                 return TimelineOutcome::Ignored;
             }
-            Err(FollowError::Stale) => return TimelineOutcome::Ignored,
+            Err(FollowError::Stale | FollowError::Unselected) => return TimelineOutcome::Ignored,
         };
-        inbound.merge_timeline(now, received, may_skip);
-        if !may_skip || history <= inbound.contiguous() {
+        let skips_history = may_skip && history > inbound.contiguous();
+        let skips_unselected = unselected > inbound.processed();
+        inbound.merge_timeline(now, received, may_skip || skips_unselected);
+        if !skips_history && !skips_unselected {
             return TimelineOutcome::Recorded;
         }
-        streams.skip_dated(now, from, &received.position, history, !joining);
+        if skips_history {
+            streams.skip_dated(now, from, &received.position, history, !joining);
+        }
+        if skips_unselected {
+            streams.skip_unselected(now, from, &received.position, unselected);
+        }
         self.relay_timeline(env, streams, now, stream);
         TimelineOutcome::Skipped
     }
@@ -288,26 +309,24 @@ impl JoinBaseline {
                 .members()
                 .since(stream.origin)
                 .is_some_and(|since| now.since(since) >= STREAMS_KNOWN_AFTER);
-        // Patterns sort before single channels.
-        let patterns =
-            self.wanted_since.iter().take_while(|(channels, _)| !matches!(channels, Channels::One(_)));
-        let wanted = patterns
-            .chain(self.wanted_since.get_key_value(&Channels::One(stream.channel.clone())))
-            .any(|(channels, since)| {
-                channels.contains(&stream.channel) && timeline.before(*since) < position.contiguous
-            });
-        !begun && !familiar && !wanted
+        !begun && !familiar && !self.is_wanted(position, timeline)
+    }
+
+    /// Returns whether a subscription that starts in the past needs messages that a timeline covers.
+    fn is_wanted(&self, position: &Position, timeline: &Timeline) -> bool {
+        let mut starts = self.wanted_since.matching(&position.stream.channel);
+        starts.any(|since| timeline.before(*since) < position.contiguous)
     }
 
     /// Records that a subscription needs every message of some channels from `since` on, including those of
     /// streams that are discovered late.
     pub(crate) fn want_since(&mut self, channels: Channels, since: Moment) {
-        let earliest = self.wanted_since.entry(channels).or_insert(since);
+        let earliest = self.wanted_since.entries.entry(channels).or_insert(since);
         *earliest = since.min(*earliest);
     }
 }
 
-fn is_in_baseline(env: &Env<'_>, now: Time, stream: &StreamId, inbound: &Inbound) -> bool {
+pub(super) fn is_in_baseline(env: &Env<'_>, now: Time, stream: &StreamId, inbound: &Inbound) -> bool {
     let ended = inbound.is_over() || has_ended(env.cx, env.membership, stream);
     !ended || inbound.advanced_since(Moment::at(now).minus(ENDED_STREAM_LIFETIME_CROWDED))
 }

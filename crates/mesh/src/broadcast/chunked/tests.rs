@@ -25,7 +25,7 @@ fn begin(lower: &mut Lower) -> (ChunkTransfers, MessageId, Large) {
 #[test]
 fn last_chunk_completes_and_removes_the_reassembly() {
     let mut lower = Lower::new();
-    let mut streams = StreamTable::new(&lower.cx.config);
+    let mut streams = StreamTable::new(&lower.cx.config, lower.cx.me.node);
     let (mut chunks, key, large) = begin(&mut lower);
     assert_eq!(
         chunks.match_manifest(Time::ZERO, LinkId(2), &key, &Large { supply: Supply::Asked, ..large }),
@@ -59,7 +59,7 @@ fn stalled_reassembly_times_out_after_the_configured_limit() {
 #[test]
 fn refusal_by_the_last_source_drops_the_reassembly() {
     let mut lower = Lower::new();
-    let mut streams = StreamTable::new(&lower.cx.config);
+    let mut streams = StreamTable::new(&lower.cx.config, lower.cx.me.node);
     let (mut chunks, key, _) = begin(&mut lower);
     assert!(!chunks.on_chunks_refused(&mut lower.env(), &mut streams, Time::ZERO, LinkId(2), &key));
     assert!(chunks.on_chunks_refused(&mut lower.env(), &mut streams, Time::ZERO, LinkId(1), &key));

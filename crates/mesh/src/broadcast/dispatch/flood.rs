@@ -40,6 +40,7 @@ impl Broadcast {
                 return self.on_duplicate(env, now, from, &flood);
             }
             Err(FollowError::Full) => return self.streams.refuse_stream(env.cx, now, &flood.stream),
+            Err(FollowError::Unselected) => return,
         };
         inbound.record_copy(now, from, last, flood.route);
         if inbound.flow().has_backlog() {
@@ -138,7 +139,7 @@ impl Broadcast {
                 inbound.flow_mut().note_arrived(batch.last(), is_bulk);
             }
             Err(FollowError::Full) => return self.streams.refuse_stream(env.cx, now, &stream),
-            Ok(_) | Err(FollowError::Stale) => return,
+            Ok(_) | Err(FollowError::Stale | FollowError::Unselected) => return,
         }
         self.chunks.supersede(env.cx, &mut self.streams, &stream, batch.first());
         self.recovery.update_reorder_delay(&self.streams, &stream, &batch, sources);
@@ -147,7 +148,8 @@ impl Broadcast {
         // An earlier epoch of this node is relayed, but not delivered back to it.
         let is_history = stream.origin == env.cx.me.node
             || skip_if_history(env, &mut self.streams, &stream, &batch, sources);
-        let arrival = BatchArrival { hops, sources, is_history, baseline_known: self.baseline.is_known() };
+        let baseline_known = self.baseline.is_known_in(&self.streams, &stream);
+        let arrival = BatchArrival { hops, sources, is_history, baseline_known };
         let Inserted { fresh, barred, in_order } = self.streams.insert_batch(env, &stream, &batch, arrival);
         if fresh > 0
             && let Some(inbound) = self.streams.get_mut(&stream)
@@ -209,7 +211,7 @@ impl Broadcast {
 
     /// Delivers the messages that are next in order, acknowledges them, and checks for missing ones.
     pub(super) fn advance(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
-        if !self.baseline.is_known() {
+        if !self.baseline.is_known_in(&self.streams, stream) {
             return;
         }
         if self.streams.deliver_ready(env.cx, stream) {

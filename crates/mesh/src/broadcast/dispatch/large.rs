@@ -36,10 +36,12 @@ impl Broadcast {
             );
         }
         let now_ms = env.cx.wall_ms(now);
+        let baseline_known = self.baseline.is_known_in(&self.streams, &key.0);
         let inbound = match self.streams.follow(&key.0, Sequence::ZERO, Evidence::Received, now) {
             Ok(inbound) => inbound,
             Err(FollowError::Stale) => return self.reject_manifest(env, now, from, &large),
             Err(FollowError::Full) => return self.streams.refuse_stream(env.cx, now, &large.stream),
+            Err(FollowError::Unselected) => return decline_chunks(env.cx, from, &key, large.supply),
         };
         inbound.record_copy(now, from, key.1, large.route);
         match self.chunks.match_manifest(now, from, &key, &large) {
@@ -55,7 +57,7 @@ impl Broadcast {
         if (inbound.has(key.1) && !disproves) || inbound.is_verifying(key.1) {
             return self.reject_manifest(env, now, from, &large);
         }
-        let next = self.baseline.is_known() && key.1 == inbound.contiguous().next();
+        let next = baseline_known && key.1 == inbound.contiguous().next();
         if self.recovery.defer_until_dated(
             env,
             &mut recovery_parts!(self),
@@ -151,7 +153,9 @@ impl Broadcast {
     }
 
     pub(crate) fn on_chunk(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, chunk: Chunk) {
-        let is_unwanted = |link, stream: &StreamId| self.tree.is_unwanted_by(link, stream);
+        let links = env.links;
+        let is_unwanted =
+            |link, stream: &StreamId| !self.tree.forwards() || self.tree.is_unwanted_by(links, link, stream);
         let Some((key, route)) = self.chunks.on_chunk(env, &mut self.streams, now, from, chunk, is_unwanted)
         else {
             return;
@@ -219,7 +223,8 @@ impl Broadcast {
         let next = self.streams.get(&key.0).is_some_and(|inbound| inbound.contiguous().next() == key.1);
         let is_live = self.chunks.is_receiving(&key.0, key.1);
         self.chunks.drop_reassembly(&mut self.streams, key);
-        if next && is_live && self.baseline.is_known() {
+        let is_followed = self.streams.selection().includes(&key.0);
+        if next && is_live && is_followed && self.baseline.is_known_in(&self.streams, &key.0) {
             return self.give_up(env, now, &key.0, Loss { last: key.1, reason: GapReason::TimedOut });
         }
         self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &key.0);

@@ -72,6 +72,7 @@ impl Broadcast {
     pub(crate) fn on_neighbor_down(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let grafts = self.tree.on_neighbor_down(env.links, id);
         self.recovery.send_grafts(env, &mut recovery_parts!(self), now, grafts);
+        self.update_selection(env, now);
     }
 
     pub(crate) fn reassign_chunks(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
@@ -89,6 +90,8 @@ impl Broadcast {
         self.chunks.remove_link(id);
         self.tree.remove_link(id);
         self.striping.remove_link(id);
+        self.exchange.remove_link(id);
+        self.backbone.remove_link(id);
         self.recovery.remove_link(id);
     }
 

@@ -108,8 +108,8 @@ impl Broadcast {
         self.chunks.uploads_to(id)
     }
 
-    pub(crate) fn is_unwanted_by(&self, id: LinkId, stream: &StreamId) -> bool {
-        self.tree.is_unwanted_by(id, stream)
+    pub(crate) fn is_unwanted_by(&self, links: &Links, id: LinkId, stream: &StreamId) -> bool {
+        self.tree.is_unwanted_by(links, id, stream)
     }
 
     pub(crate) fn set_custodian(&mut self, now: Time, custodian: bool) {
@@ -139,7 +139,12 @@ impl Broadcast {
         now: Time,
         interest: Interest,
         patterns: Vec<ChannelPattern>,
+        since: Moment,
     ) {
+        if env.cx.config.selective {
+            self.selector.set_subscribed(&interest, &patterns);
+            self.select(env, now, since);
+        }
         self.tree.set_interest(interest, patterns);
         let wanted = self.streams.unused_where(|stream, _| self.tree.is_subscribed(&stream.channel));
         self.recovery.resume_streams(env, &mut recovery_parts!(self), now, &wanted);

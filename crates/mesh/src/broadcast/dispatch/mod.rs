@@ -8,6 +8,7 @@ mod flood;
 mod large;
 mod lifecycle;
 mod local;
+mod selection;
 mod timers;
 
 use std::collections::VecDeque;
@@ -16,6 +17,7 @@ use crate::broadcast::baseline::{Absence, JoinBaseline};
 use crate::broadcast::chunked::ChunkTransfers;
 use crate::broadcast::env::{BroadcastEvent, Env};
 use crate::broadcast::repair::LossRecovery;
+use crate::broadcast::selection::{Backbone, Exchange, Selector};
 use crate::broadcast::stream::StreamTable;
 use crate::broadcast::stripes::Striping;
 use crate::broadcast::tree::Plumtree;
@@ -31,6 +33,9 @@ pub(crate) struct Broadcast {
     chunks: ChunkTransfers,
     tree: Plumtree,
     striping: Striping,
+    selector: Selector,
+    exchange: Exchange,
+    backbone: Backbone,
     recovery: LossRecovery,
     events: VecDeque<BroadcastEvent>,
 }
@@ -66,11 +71,14 @@ impl Broadcast {
     pub(crate) fn new(cx: &Context) -> Self {
         Self {
             uncertified: UncertifiedBatches::default(),
-            streams: StreamTable::new(&cx.config),
+            streams: StreamTable::new(&cx.config, cx.me.node),
             baseline: JoinBaseline::new(cx.started),
             chunks: ChunkTransfers::default(),
             tree: Plumtree::default(),
             striping: Striping::default(),
+            selector: Selector::default(),
+            exchange: Exchange::default(),
+            backbone: Backbone::default(),
             recovery: LossRecovery::new(cx.started),
             events: VecDeque::new(),
         }
@@ -96,6 +104,10 @@ impl Broadcast {
         self.tree.check(env.links, depth);
         self.striping.check(env.links, depth);
         self.recovery.check(env.links, depth);
+        if depth == Depth::Full {
+            self.exchange.check(env.links);
+            self.backbone.check(env.links);
+        }
     }
 }
 

@@ -133,7 +133,7 @@ impl LossRecovery {
                 }
             }
             Err(FollowError::Full) => parts.streams.refuse_stream(env.cx, now, stream),
-            Err(FollowError::Stale) => {}
+            Err(FollowError::Stale | FollowError::Unselected) => {}
         }
     }
 
@@ -146,7 +146,7 @@ impl LossRecovery {
         now: Time,
         stream: &StreamId,
     ) {
-        if !parts.baseline.is_known() {
+        if !parts.baseline.is_known_in(parts.streams, stream) {
             return;
         }
         let Some(route) = parts.streams.get(stream).map(|inbound| inbound.route()) else { return };
@@ -299,7 +299,10 @@ impl LossRecovery {
         stream: &StreamId,
         first: Sequence,
     ) {
-        if parts.streams.rewind_skipped(stream, first.previous()) {
+        // A node that is about to stand in leaves the pull unanswered, and the neighbor repeats it.
+        if parts.streams.selection().includes(stream)
+            && parts.streams.rewind_skipped(stream, first.previous())
+        {
             self.resume_streams(env, parts, now, std::slice::from_ref(stream));
             env.cx.timers.set_by(Timer::Repair(stream.clone()), now);
         }

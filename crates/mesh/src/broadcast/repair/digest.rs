@@ -79,6 +79,9 @@ const COMPARED_MAX: usize = 1 << 17;
 /// [`PAUSE_MAX`], and leaves a reserve.
 const COMPARED_PER_STREAM: usize = 32;
 
+/// Number of a neighbor's patterns that take as long to match against a stream as it takes to compare it (a guess).
+const PATTERNS_PER_COMPARISON: usize = 4;
+
 /// The window of the rate limit [`COMPARED_MAX`].
 const COMPARED_WINDOW: Duration = Duration::from_secs(10);
 
@@ -193,7 +196,7 @@ impl LossRecovery {
         if self.is_catching_up_from(now, id) {
             return;
         }
-        if let Some(fingerprint) = parts.streams.fingerprint_all(env, now) {
+        if let Some(fingerprint) = parts.streams.fingerprint_all(env, now, link) {
             let content = DigestContent::Fingerprint(fingerprint);
             let range = DigestRange { from: None, until: None, content };
             self.peers.of_mut(link).digest_sent = Some(now);
@@ -232,14 +235,12 @@ impl LossRecovery {
         if !parts.baseline.is_known() {
             return;
         }
+        let Some(peer) = env.links.get(link) else { return };
         // A non-custodian records timeline checkpoints once it knows that a custodian can receive the
         // messages. With many streams a comparison takes many frames, and only the first one counts.
         let begins =
             parts.streams.len() <= MANY_STREAMS || ranges.first().is_some_and(|range| range.from.is_none());
-        if !parts.streams.is_custodian()
-            && begins
-            && env.links.get(link).is_some_and(|link| link.status.is_custodian())
-        {
+        if !parts.streams.is_custodian() && begins && peer.status.is_custodian() {
             parts.streams.checkpoint_all(now);
         }
         let mut answer = Vec::new();
@@ -254,15 +255,17 @@ impl LossRecovery {
                     }
                     if from.is_none()
                         && until.is_none()
-                        && parts.streams.fingerprint_all(env, now) == Some(theirs)
+                        && parts.streams.fingerprint_all(env, now, peer) == Some(theirs)
                     {
                         self.postpone_digest(env, now, link);
                         self.test_neighbor(env, parts, now, link);
                         continue;
                     }
                     let own = parts.streams.local().sent_between(env.cx, from, until).collect();
-                    if Fingerprint::of(parts.streams.positions(env, now, &own, from, until)) != theirs {
-                        let mine = collect_positions(parts.streams.positions(env, now, &own, from, until));
+                    if Fingerprint::of(parts.streams.positions(env, now, peer, &own, (from, until))) != theirs
+                    {
+                        let mine =
+                            collect_positions(parts.streams.positions(env, now, peer, &own, (from, until)));
                         answer.extend(refine(mine, from, until));
                     }
                 }
@@ -272,7 +275,7 @@ impl LossRecovery {
                     if reply && self.may_compare(env, parts.streams, now, link, from, until) {
                         let own = parts.streams.local().sent_between(env.cx, from, until).collect();
                         let mut mine =
-                            collect_positions(parts.streams.positions(env, now, &own, from, until));
+                            collect_positions(parts.streams.positions(env, now, peer, &own, (from, until)));
                         if self.has_legacy_limit(env, parts.streams, now, link) {
                             omit_beyond_legacy_limit(env.cx, parts.streams, &mut mine, &positions);
                         }
@@ -324,8 +327,9 @@ impl LossRecovery {
         let most = ((streams.len() + streams.local().len()) * COMPARED_PER_STREAM)
             .saturating_sub(COMPARED_MAX)
             .max(COMPARED_MAX);
-        let count = (1 + own + others).min(most);
         let Some(link) = env.links.get(id) else { return false };
+        let wildcards = link.selection.as_ref().map_or(0, |selection| selection.wildcards().count());
+        let count = ((1 + own + others) * (1 + wildcards / PATTERNS_PER_COMPARISON)).min(most);
         let may = self.peers.of_mut(link).compared.take_several(now, count, most, COMPARED_WINDOW);
         if !may {
             env.cx.overloaded("comparisons of a neighbor");

@@ -34,9 +34,10 @@ impl LossRecovery {
         parts: &mut RecoveryParts<'_>,
         now: Time,
         to: LinkId,
-        ranges: VecDeque<StreamRange>,
+        mut ranges: VecDeque<StreamRange>,
     ) {
         let Some(link) = env.links.get(to) else { return };
+        ranges.retain(|range| link.follows(range.stream()));
         self.peers.of_mut(link).offered = ranges;
         self.serve(env, parts, now, to);
     }
@@ -51,6 +52,7 @@ impl LossRecovery {
         child: LinkId,
         mut ranges: Vec<StreamRange>,
     ) {
+        ranges.retain(|range| env.links.follows(child, range.stream()));
         ranges.truncate(SERVING_MAX);
         self.on_pull(env, parts, now, child, ranges);
     }
@@ -158,14 +160,16 @@ impl LossRecovery {
             return None; // not received yet; the neighbor also asks other sources
         }
         let whole = env.store.find(stream, first).map(|retained| retained.batch.last());
-        if whole.is_none() && parts.streams.get(stream).is_some_and(|inbound| inbound.was_skipped(first)) {
+        let fetchable =
+            parts.streams.fetchable(stream).filter(|(_, through)| whole.is_none() && first <= *through);
+        if fetchable.is_some_and(|(after, _)| after < first) {
             self.fetch_skipped(env, parts, now, stream, first);
             return None;
         }
         // A message too large for a frame is reported as gone to a neighbor without chunk support.
         let end = whole
             .unwrap_or_else(|| env.store.next_after(stream, first).map_or(range.last(), Sequence::previous));
-        let end = end.min(range.last()).min(position);
+        let end = end.min(range.last()).min(fetchable.map_or(position, |(after, _)| after));
         let barred = parts.streams.get(stream).and_then(|inbound| inbound.barred_through(first));
         let (end, frame): (Sequence, fn(Vec<StreamRange>) -> ControlFrame) = match barred {
             Some(through) => (end.min(through), ControlFrame::NotFromMe),

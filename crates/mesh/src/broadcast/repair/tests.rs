@@ -16,7 +16,7 @@ fn at(secs: u64) -> Time {
 fn after_first_pull(test: impl FnOnce(&mut LossRecovery, &mut Env<'_>, &mut RecoveryParts<'_>, StreamRange)) {
     let mut lower = Lower::new();
     let parts = &mut RecoveryParts {
-        streams: &mut StreamTable::new(&lower.cx.config),
+        streams: &mut StreamTable::new(&lower.cx.config, lower.cx.me.node),
         baseline: &mut JoinBaseline::new(at(0)),
         chunks: &mut ChunkTransfers::default(),
         tree: &mut Plumtree::default(),

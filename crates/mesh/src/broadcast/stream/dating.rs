@@ -38,6 +38,7 @@ impl StreamTable {
     pub(crate) fn age_by(&mut self, lasted: Duration) {
         self.table.iter_mut().for_each(|(_, inbound)| inbound.timeline.age_by(lasted));
         self.local.age_by(lasted);
+        self.selection.age_by(lasted);
     }
 
     /// Returns a stream's position and its timeline (the ages of its messages), or `None` if the stream has

@@ -35,14 +35,24 @@ impl StreamTable {
     pub(crate) fn expire(&mut self, env: &mut Env<'_>, now: Time) -> Option<Moment> {
         for (stream, inbound) in self.table.iter_mut() {
             if let Some(member) = env.membership.members().get(stream.origin) {
-                inbound.over = is_over(member, stream);
+                let over = is_over(member, stream);
+                if over && !inbound.over && env.cx.config.selective {
+                    inbound.heard = now;
+                }
+                inbound.over = over;
             }
         }
         let ended: Vec<(StreamId, bool)> = self
             .iter()
             .filter(|(stream, inbound)| {
                 let lifetime = self.stream_lifetime(env, stream, inbound.over);
-                lifetime.is_some_and(|lifetime| now.since(inbound.progress) >= lifetime)
+                // Retiring an epoch bars its other streams, which a selective node may still need and not know.
+                let last = if env.cx.config.selective {
+                    inbound.progress.max(inbound.heard)
+                } else {
+                    inbound.progress
+                };
+                lifetime.is_some_and(|lifetime| now.since(last) >= lifetime)
             })
             .map(|(stream, inbound)| (stream.clone(), inbound.over || stream.origin == env.cx.me.node))
             .collect();

@@ -330,6 +330,19 @@ impl Inbound {
         bytes
     }
 
+    /// Stops following the stream, and keeps its position. Returns the number of bytes that this freed in the
+    /// hold-back buffer.
+    pub(super) fn freeze(&mut self) -> usize {
+        let held_bytes = self.held_bytes;
+        self.skip_unwanted(self.processed());
+        self.held = BTreeMap::new();
+        self.held_bytes = 0;
+        self.seen = self.seen.min(self.contiguous);
+        self.sources.limit(self.contiguous);
+        self.repair = None;
+        held_bytes
+    }
+
     /// Returns the last message that is known to exist.
     pub(crate) fn known_through(&self) -> Sequence {
         let announced = self.sources.furthest();

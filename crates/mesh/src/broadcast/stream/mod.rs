@@ -16,6 +16,7 @@ mod repair;
 mod replay;
 mod reports;
 mod rollback;
+mod selection;
 mod sources;
 mod suppression;
 mod table;
@@ -27,6 +28,7 @@ pub(crate) use self::expiry::{
 pub(crate) use self::inbound::Inbound;
 pub(crate) use self::positions::{COMPARED_AFTER_END, Positions};
 pub(crate) use self::repair::{Loss, PULL_TIMEOUT_MIN, Repair};
+pub(crate) use self::selection::OwnSelection;
 pub(crate) use self::sources::Sources;
 pub(crate) use self::table::{Evidence, FollowError, JoinRanks, StreamTable};
 

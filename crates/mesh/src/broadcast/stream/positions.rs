@@ -71,7 +71,7 @@ impl StreamTable {
     /// Returns whether this node follows a stream, so that more of its messages may arrive.
     pub(crate) fn follows(&self, cx: &Context, stream: &StreamId) -> bool {
         let own = stream.origin == cx.me.node && stream.epoch == cx.me.epoch;
-        own || self.get(stream).is_some()
+        own || (self.get(stream).is_some() && self.selection.includes(stream))
     }
 
     /// Returns whether a neighbor may be ignoring some streams of `origin` in `epoch`. That is the case if
@@ -110,33 +110,39 @@ impl StreamTable {
         links.iter().filter(is_publisher).find(|link| link.is_present()).map(|link| link.id)
     }
 
-    /// Returns the fingerprint of all positions, or `None` if there are none.
-    pub(crate) fn fingerprint_all(&mut self, env: &Env<'_>, now: Time) -> Option<Fingerprint> {
-        if let Some(summed) = self.fingerprint.filter(|summed| now.since(summed.at) < FINGERPRINT_LIFETIME) {
+    /// Returns the fingerprint of all positions that this node compares with a neighbor, or `None` if there are none.
+    pub(crate) fn fingerprint_all(&mut self, env: &Env<'_>, now: Time, link: &Link) -> Option<Fingerprint> {
+        if link.has_all_channels()
+            && let Some(summed) =
+                self.fingerprint.filter(|summed| now.since(summed.at) < FINGERPRINT_LIFETIME)
+        {
             return summed.fingerprint;
         }
         let own = self.local.sent_between(env.cx, None, None).collect();
-        let mut positions = self.positions(env, now, &own, None, None).peekable();
+        let mut positions = self.positions(env, now, link, &own, (None, None)).peekable();
         let fingerprint = positions.peek().is_some().then(|| Fingerprint::of(positions));
-        self.fingerprint = Some(CachedFingerprint { at: now, fingerprint });
+        if link.has_all_channels() {
+            self.fingerprint = Some(CachedFingerprint { at: now, fingerprint });
+        }
         fingerprint
     }
 
-    /// Returns this node's positions in all streams with ids in `from..until`, in stream order. The caller
-    /// passes the positions of this node's own streams in `own`.
+    /// Returns this node's positions in the streams with ids in `from..until` that both ends of `link` follow, in
+    /// stream order. The caller passes the positions of this node's own streams in `own`.
     pub(crate) fn positions<'a>(
         &'a self,
         env: &Env<'_>,
         now: Time,
+        link: &Link,
         own: &'a Positions,
-        from: Option<&'a StreamId>,
-        until: Option<&'a StreamId>,
+        (from, until): (Option<&'a StreamId>, Option<&'a StreamId>),
     ) -> impl Iterator<Item = (&'a StreamId, Sequence)> {
         let inside =
             move |id: &StreamId| from.is_none_or(|from| from <= id) && until.is_none_or(|until| id < until);
         let mut others = self
             .table
             .between(from, until)
+            .filter(move |(id, _)| link.follows(id) && self.selection.includes(id))
             .filter(move |(id, inbound)| {
                 // Omit ended streams, unless a message of them arrived here recently.
                 let fresh = inbound.proven && now.since(inbound.progress) < COMPARED_AFTER_END;
@@ -144,7 +150,7 @@ impl StreamTable {
             })
             .map(|(id, inbound)| (id, inbound.contiguous))
             .peekable();
-        let mut own = own.iter().map(|(id, at)| (id, *at)).peekable();
+        let mut own = own.iter().filter(move |(id, _)| link.follows(id)).map(|(id, at)| (id, *at)).peekable();
         let merged = std::iter::from_fn(move || match (own.peek(), others.peek()) {
             (Some(mine), Some(theirs)) if mine > theirs => others.next(),
             (Some(_), _) => own.next(),

@@ -145,13 +145,20 @@ impl Inbound {
 
     /// Returns whether this node may have skipped a message because it had opted out of the stream.
     pub(crate) fn was_skipped(&self, sequence: Sequence) -> bool {
-        let skipped = self.suppression.as_ref().map(|suppression| suppression.skipped);
-        skipped.is_some_and(|(after, through)| after < sequence && sequence <= through)
+        self.skipped().is_some_and(|(after, through)| after < sequence && sequence <= through)
+    }
+
+    /// Returns the range of messages that may have been skipped, exclusive at the start, unless it is empty.
+    pub(super) fn skipped(&self) -> Option<(Sequence, Sequence)> {
+        self.suppression
+            .as_ref()
+            .map(|suppression| suppression.skipped)
+            .filter(|(after, through)| after < through)
     }
 
     /// Skips the messages up to `through` because this node has opted out of the stream. Returns the number
     /// of bytes that this freed in the hold-back buffer.
-    fn skip_unwanted(&mut self, through: Sequence) -> usize {
+    pub(super) fn skip_unwanted(&mut self, through: Sequence) -> usize {
         if through <= self.contiguous {
             return 0;
         }

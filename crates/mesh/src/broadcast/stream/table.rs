@@ -19,6 +19,7 @@ use super::inbound::Inbound;
 use super::local::LocalStreams;
 use super::positions::CachedFingerprint;
 use super::reports::RecentReports;
+use super::selection::OwnSelection;
 use crate::config::Config;
 use crate::context::{Depth, Moment, StreamList, TokenBucket, check_bound, lower_bound};
 use crate::input::LinkId;
@@ -55,6 +56,8 @@ pub(crate) enum FollowError {
     Stale,
     /// A limit on the number of streams is reached.
     Full,
+    /// This node has not selected the stream's channel.
+    Unselected,
 }
 
 /// The positions of all local and remote streams, and the messages that are held back.
@@ -63,6 +66,7 @@ pub(crate) struct StreamTable {
     /// The streams of other publishers.
     pub(super) table: StreamList<Inbound>,
     pub(super) local: LocalStreams,
+    pub(super) selection: OwnSelection,
     /// The cached fingerprint. Invariant: `None` whenever a position has changed since it was computed.
     pub(super) fingerprint: Option<CachedFingerprint>,
     /// Whether this node is a custodian. The `publish` component sets this flag.
@@ -110,10 +114,11 @@ pub(crate) struct StreamTable {
 }
 
 impl StreamTable {
-    pub(crate) fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Config, me: NodeId) -> Self {
         Self {
             table: StreamList::default(),
             local: LocalStreams::default(),
+            selection: OwnSelection::new(me),
             fingerprint: None,
             custodian: true,
             skipped: false,
@@ -237,6 +242,9 @@ impl StreamTable {
         evidence: Evidence,
         now: Time,
     ) -> Result<&mut Inbound, FollowError> {
+        if !self.selection.includes(id) {
+            return Err(FollowError::Unselected);
+        }
         let place = match self.table.place(id) {
             Ok(place) => place,
             Err(_) => {
@@ -445,7 +453,8 @@ mod tests {
     use super::*;
 
     fn streams(streams_max: usize, channels_per_origin_max: usize) -> StreamTable {
-        StreamTable::new(&Config { streams_max, channels_per_origin_max, ..Config::default() })
+        let config = Config { streams_max, channels_per_origin_max, ..Config::default() };
+        StreamTable::new(&config, NodeId::from_bytes([0; 32]))
     }
 
     fn seq(n: u64) -> Sequence {

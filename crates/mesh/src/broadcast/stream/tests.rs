@@ -14,7 +14,7 @@ const NOW: Time = Time::ZERO;
 
 /// Returns a table whose stream has delivered message 1, lacks message 2, and holds message 3.
 fn table_with_hole(lower: &mut Lower) -> (StreamTable, StreamId) {
-    let (mut streams, stream) = (StreamTable::new(&lower.cx.config), lower.stream(1));
+    let (mut streams, stream) = (StreamTable::new(&lower.cx.config, lower.cx.me.node), lower.stream(1));
     streams.follow(&stream, Sequence::ZERO, Evidence::Received, NOW).unwrap();
     insert(lower, &mut streams, &stream, 1);
     insert(lower, &mut streams, &stream, 3);
@@ -58,10 +58,10 @@ fn skipping_messages_for_any_reason_frees_their_buffer_and_changes_the_fingerpri
     for (case, skip) in skips.into_iter().enumerate() {
         let mut lower = Lower::new();
         let (mut streams, stream) = table_with_hole(&mut lower);
-        let before = streams.fingerprint_all(&lower.env(), NOW);
+        let before = fingerprint(&mut streams, &mut lower);
         skip(&mut lower, &mut streams, &stream);
         assert_eq!(streams.held_bytes(), 0, "case {case}");
-        assert_ne!(streams.fingerprint_all(&lower.env(), NOW), before, "case {case}");
+        assert_ne!(fingerprint(&mut streams, &mut lower), before, "case {case}");
         streams.check(&lower.cx.config, &lower.links, Depth::Full);
     }
 }
@@ -69,12 +69,17 @@ fn skipping_messages_for_any_reason_frees_their_buffer_and_changes_the_fingerpri
 #[test]
 fn publishing_a_message_changes_the_fingerprint_of_the_stream_positions() {
     let mut lower = Lower::new();
-    let mut streams = StreamTable::new(&lower.cx.config);
-    assert_eq!(streams.fingerprint_all(&lower.env(), NOW), None);
+    let mut streams = StreamTable::new(&lower.cx.config, lower.cx.me.node);
+    assert_eq!(fingerprint(&mut streams, &mut lower), None);
     streams.record_sent(&lower.stream(0).channel, seq(1));
-    assert!(streams.fingerprint_all(&lower.env(), NOW).is_some());
+    assert!(fingerprint(&mut streams, &mut lower).is_some());
 }
 
 fn position(stream: &StreamId, contiguous: u64) -> Position {
     Position { stream: stream.clone(), contiguous: seq(contiguous) }
+}
+
+fn fingerprint(streams: &mut StreamTable, lower: &mut Lower) -> Option<peerchannel_wire::Fingerprint> {
+    let env = lower.env();
+    streams.fingerprint_all(&env, NOW, env.links.flooding().next()?)
 }

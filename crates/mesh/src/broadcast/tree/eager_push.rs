@@ -62,9 +62,11 @@ impl Plumtree {
         let origin = flood.stream.origin;
         let tree = flood.route.tree(origin);
         let state = tree.and_then(|tree| self.trees.get(&tree));
-        let mut others = env.links.flooding().filter(|link| link.peer != origin);
-        others.any(|link| is_edge(env.cx, env.links, now, link, tree, state))
-            || self.needs_fallback_for(env, now, origin, flood.route)
+        let mut others =
+            env.links.flooding().filter(|link| link.peer != origin && link.follows(&flood.stream));
+        self.forwards()
+            && (others.any(|link| is_edge(env.cx, env.links, now, link, tree, state))
+                || self.needs_fallback_for(env, now, origin, flood.route))
     }
 
     /// Does what [`forward`](Self::forward) does, but sends announcements in place of the batch, whose signature
@@ -105,7 +107,8 @@ impl Plumtree {
         let (eager, _) = self.partition_peers(env, now, messages, route, &have);
         // A neighbor that has opted out of the stream gets an announcement once the message is complete.
         let takes = |link: &Link| {
-            link.features.contains(Features::LARGE_MESSAGES) && !self.peers.of(link).unwanted.contains(&key.0)
+            link.features.contains(Features::LARGE_MESSAGES)
+                && !self.is_unwanted_by(env.links, link.id, &key.0)
         };
         let eager: Vec<LinkId> =
             eager.into_iter().filter(|id| env.links.get(*id).is_some_and(takes)).collect();
@@ -138,6 +141,9 @@ impl Plumtree {
         if let Some(tree) = tree {
             self.note_tree_use(env.cx, now, tree, messages);
         }
+        if !self.forwards() && origin != env.cx.me.node {
+            return Default::default();
+        }
         let state = tree.and_then(|tree| self.trees.get(&tree));
         env.links
             .flooding()
@@ -159,6 +165,9 @@ impl Plumtree {
         origin: NodeId,
         route: Route,
     ) -> Vec<LinkId> {
+        if !self.forwards() && origin != cx.me.node {
+            return Vec::new();
+        }
         let tree = route.tree(origin);
         let state = tree.and_then(|tree| self.trees.get(&tree));
         let others = links.flooding().filter(|link| Some(link.id) != asker && link.peer != origin);
@@ -180,6 +189,10 @@ impl Plumtree {
     ) {
         let (batch, hops) = (&flood.batch, flood.hops);
         let Some(link) = env.links.get(id) else { return };
+        if !link.follows(&flood.stream) {
+            env.cx.stats.spared += batch.count() as u64;
+            return;
+        }
         // Neighbors of a publisher retain its messages, and all members the latest values, so those are never
         // suppressed.
         let is_suppressible = hops > 0 && flood.route == Route::OwnTree && batch.keys().next().is_none();

@@ -16,7 +16,7 @@ use crate::broadcast::env::Env;
 use crate::broadcast::stream::StreamTable;
 use crate::context::Context;
 use crate::input::LinkId;
-use crate::links::Links;
+use crate::links::{Link, Links};
 use crate::time::Time;
 
 /// Minimum interval between two prunes of the same link from a tree. Duplicates that were in flight keep
@@ -137,6 +137,23 @@ impl Plumtree {
         grafts
     }
 
+    /// Makes a neighbor that has stopped forwarding a leaf in the trees of all other publishers. Returns the grafts
+    /// that request a new parent where it was one.
+    pub(crate) fn make_leaf(&mut self, links: &Links, link: &Link) -> Grafts {
+        let neighbors = tree_peers_except(links, link.id);
+        let mut grafts = Grafts::new();
+        for (tree, state) in self.trees.iter_mut().filter(|(tree, _)| **tree != Tree::Own(link.peer)) {
+            let was_child = state.children.contains(&link.id);
+            if state.remove_link(link.id) {
+                regraft(&mut grafts, *tree, state, &neighbors);
+            }
+            if was_child {
+                state.add_child(link.id);
+            }
+        }
+        grafts
+    }
+
     /// Replaces the neighbor `from` as this node's parent in every broadcast tree in which another parent is
     /// available. Returns the grafts to send to the new parents.
     pub(crate) fn demote_parent(&mut self, from: LinkId) -> Grafts {
@@ -159,8 +176,7 @@ impl Plumtree {
     /// Records the neighbor that delivered the first copy of a message, as a candidate to become this node's
     /// parent in the message's tree.
     pub(crate) fn note_first_copy(&mut self, env: &Env<'_>, from: LinkId, origin: NodeId, route: Route) {
-        // A neighbor without tree support pushes everything, and cannot be grafted.
-        if !env.links.supports(from, Features::TREES) {
+        if !can_be_parent(env.links, from, origin, route) {
             return;
         }
         let me = env.cx.me.node;
@@ -224,7 +240,7 @@ impl Plumtree {
         origin: NodeId,
         route: Route,
     ) {
-        if route != Route::OwnTree || !env.links.supports(to, Features::TREES) {
+        if route != Route::OwnTree || !can_be_parent(env.links, to, origin, route) {
             return;
         }
         let tree = Tree::Own(origin);
@@ -246,6 +262,9 @@ impl Plumtree {
         origin: NodeId,
         route: Route,
     ) {
+        if env.links.get(to).is_some_and(|link| !link.forwards(origin)) {
+            return;
+        }
         let previous = self.parent_on(origin, route);
         self.graft_to_source(env, now, to, origin, route);
         let can_prune = |id: &LinkId| route == Route::OwnTree && env.links.supports(*id, Features::TREES);
@@ -281,6 +300,15 @@ pub(crate) fn send_graft(cx: &mut Context, to: LinkId, trees: &[Tree]) {
     for chunk in trees.chunks(POSITIONS_MAX) {
         cx.send_control(to, ControlFrame::Graft(chunk.to_vec()));
     }
+}
+
+/// Returns whether a neighbor can be grafted to. One without tree support pushes everything anyway, and one that
+/// selects channels sends only its own messages.
+fn can_be_parent(links: &Links, id: LinkId, origin: NodeId, route: Route) -> bool {
+    links.get(id).is_some_and(|link| {
+        let forwards = if route == Route::OwnTree { link.forwards(origin) } else { link.has_all_channels() };
+        forwards && link.features.contains(Features::TREES)
+    })
 }
 
 /// Returns the neighbors that support trees, without `except`.

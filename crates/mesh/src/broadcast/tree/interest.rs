@@ -22,6 +22,7 @@ use crate::broadcast::env::Env;
 use crate::broadcast::stream::StreamTable;
 use crate::context::Context;
 use crate::input::LinkId;
+use crate::links::Links;
 use crate::time::Time;
 
 /// Interval at which this node sends its position in a stream to a neighbor that has opted out of that stream
@@ -171,9 +172,10 @@ impl Plumtree {
         self.flush_ihave(env, streams, from);
     }
 
-    /// Returns whether a neighbor has opted out of a stream.
-    pub(crate) fn is_unwanted_by(&self, id: LinkId, stream: &StreamId) -> bool {
-        self.peers.by_id(id).unwanted.contains(stream)
+    /// Returns whether a neighbor has opted out of a stream, or has not selected its channel.
+    pub(crate) fn is_unwanted_by(&self, links: &Links, id: LinkId, stream: &StreamId) -> bool {
+        links.get(id).is_some_and(|link| !link.follows(stream))
+            || self.peers.by_id(id).unwanted.contains(stream)
     }
 
     pub(crate) fn expire_unwanted(&mut self, streams: &StreamTable) {

@@ -78,7 +78,7 @@ impl Plumtree {
     ) {
         let (stream, first, last) = (&flood.stream, flood.batch.first(), flood.batch.last());
         let lacks = |id: &LinkId| streams.get(stream).is_none_or(|i| !i.sources().has(*id, last));
-        others.retain(lacks);
+        others.retain(|id| env.links.follows(*id, stream) && lacks(id));
         let (selected, after) = if fallback {
             (others, ANNOUNCE_MIN)
         } else if flood.route != Route::OwnTree && flood.batch.content_bytes() <= FALLBACK_CONTENT_MAX {
@@ -111,7 +111,7 @@ impl Plumtree {
     /// Queues an announcement of ranges for a neighbor.
     pub(crate) fn queue_ihave(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, ranges: &[StreamRange]) {
         let Some(link) = env.links.get(id).filter(|_| !ranges.is_empty()) else { return };
-        for range in ranges {
+        for range in ranges.iter().filter(|range| link.follows(range.stream())) {
             self.peers.of_mut(link).announce.add(range.stream(), range.first(), range.last());
         }
         let delay = ANNOUNCE_MIN.max(link.rtt / 4);

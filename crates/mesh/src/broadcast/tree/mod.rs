@@ -36,6 +36,8 @@ pub(crate) struct Plumtree {
     interest: Interest,
     /// Patterns of the channels that the application subscribes to in addition to `interest`.
     patterns: Vec<ChannelPattern>,
+    /// Whether this node is a leaf of all other publishers' trees, because it does not receive every channel.
+    is_leaf: bool,
     peers: PerLink<Neighbor>,
 }
 
@@ -55,6 +57,15 @@ struct Neighbor {
 }
 
 impl Plumtree {
+    pub(crate) const fn set_forwards(&mut self, forwards: bool) {
+        self.is_leaf = !forwards;
+    }
+
+    /// Returns whether this node forwards the messages, probes and roll calls of other publishers.
+    pub(crate) const fn forwards(&self) -> bool {
+        !self.is_leaf
+    }
+
     pub(crate) fn remove_link(&mut self, id: LinkId) {
         self.peers.remove(id);
     }

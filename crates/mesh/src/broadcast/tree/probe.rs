@@ -76,7 +76,9 @@ impl Plumtree {
         }
         let in_use =
             |state: &TreeState| (state.is_used(now) || state.is_forming(now)) && !state.is_overdue(now);
-        let in_use = self.trees.iter().filter(|(_, state)| in_use(state));
+        let own = Tree::Own(env.cx.me.node);
+        let in_use =
+            self.trees.iter().filter(|(tree, state)| in_use(state) && (self.forwards() || **tree == own));
         let probes: Vec<TreeProbe> =
             in_use.filter_map(|(tree, state)| state.probe(*tree)).take(TREE_PROBES_MAX).collect();
         if !probes.is_empty() {
@@ -162,6 +164,9 @@ impl Plumtree {
             env.cx.stats.cuts += trees.len() as u64;
             env.cx.send_control(before, ControlFrame::Cut(trees));
         }
+        if !self.forwards() {
+            return;
+        }
         flood_probes(env, &onward, Some(from));
         if !answers.is_empty() {
             env.cx.send_control(from, ControlFrame::TreeProbes(answers));
@@ -183,7 +188,8 @@ impl Plumtree {
     pub(crate) fn renew_trees(&mut self, env: &mut Env<'_>, now: Time) {
         let me = Some(env.cx.me.node);
         let due = self.trees.iter().filter(|(_, state)| state.root == me && state.is_due(now));
-        let due: Vec<Tree> = due.map(|(tree, _)| *tree).collect();
+        let mut due: Vec<Tree> = due.map(|(tree, _)| *tree).collect();
+        due.retain(|tree| self.forwards() || matches!(tree, Tree::Own(_)));
         for tree in due {
             self.probe_tree(env, now, tree);
         }

@@ -63,7 +63,9 @@ impl Plumtree {
             return Route::OwnTree;
         }
         // Each publisher claims one shared tree if it has no root, so that all trees get one.
-        self.claim_shared_tree(env, now, env.cx.me.node.as_bytes()[0] % SHARED_TREES);
+        if self.forwards() {
+            self.claim_shared_tree(env, now, env.cx.me.node.as_bytes()[0] % SHARED_TREES);
+        }
         // A message travels to the root first, so the nearest root gives the smallest detour.
         let established = (0..SHARED_TREES).filter_map(|number| {
             let state = self.trees.get(&Tree::Shared(number))?;

@@ -17,7 +17,7 @@ fn join(lower: &mut Lower) -> (Plumtree, StreamId, Tree) {
     let tree = Tree::Own(stream.origin);
     for link in 1..=2 {
         let probe = TreeProbe { tree, root: stream.origin, round: 1, distance_us: 100, limb: 1 };
-        let streams = StreamTable::new(&lower.cx.config);
+        let streams = StreamTable::new(&lower.cx.config, lower.cx.me.node);
         plumtree.on_tree_probes(&mut lower.env(), &streams, NOW, LinkId(link), vec![probe]);
     }
     assert!(lower.control_frames().contains(&(1, ControlFrame::Graft(vec![tree]))));
@@ -26,7 +26,8 @@ fn join(lower: &mut Lower) -> (Plumtree, StreamId, Tree) {
 
 /// Forwards a message from link 1, and returns the links that it is pushed on.
 fn forward(lower: &mut Lower, plumtree: &mut Plumtree, stream: &StreamId, sequence: u64) -> Vec<u64> {
-    let (streams, mut chunks) = (StreamTable::new(&lower.cx.config), ChunkTransfers::default());
+    let (streams, mut chunks) =
+        (StreamTable::new(&lower.cx.config, lower.cx.me.node), ChunkTransfers::default());
     let batch = flood(stream, sequence, 1, Route::OwnTree);
     plumtree.forward(&mut lower.env(), &streams, &mut chunks, NOW, &batch, &[LinkId(1)]);
     lower.data_links()
@@ -49,7 +50,7 @@ fn lazy_peer_gets_one_ihave_for_several_batches() {
     for sequence in 1..=2 {
         forward(&mut lower, &mut plumtree, &stream, sequence);
     }
-    let streams = StreamTable::new(&lower.cx.config);
+    let streams = StreamTable::new(&lower.cx.config, lower.cx.me.node);
     plumtree.flush_ihave(&mut lower.env(), &streams, LinkId(2));
     let range = StreamRange::new(stream, seq(1), seq(2)).unwrap();
     assert_eq!(lower.control_frames(), [(2, ControlFrame::Announce(vec![range]))]);

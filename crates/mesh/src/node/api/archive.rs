@@ -1,6 +1,7 @@
 //! The public `Node` methods for drivers that store messages on disk, or that fetch past messages from other
 //! members.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_wire::{
@@ -24,6 +25,9 @@ impl Node {
     /// Announces this node as an archive, as [`set_archive`](Self::set_archive) does. Also advertises
     /// `scope`, which describes the messages that the archive stores.
     pub fn set_archive_with(&mut self, now: Time, scope: Option<ArchiveScope>) {
+        if self.cx.config.selective {
+            Arc::make_mut(&mut self.cx.config).selective = false;
+        }
         self.store.start_journal();
         self.membership.set_archive(&mut self.cx, now, scope);
         self.dispatch(now);
@@ -86,6 +90,13 @@ impl Node {
     #[must_use]
     pub fn knows_baseline(&self) -> bool {
         self.broadcast.knows_baseline()
+    }
+
+    /// Returns whether this node is [selective](crate::Config::selective), has added `channels`, and has yet to learn
+    /// the positions of their streams.
+    #[must_use]
+    pub fn awaits_positions(&self, channels: &Channels) -> bool {
+        self.broadcast.streams().selection().is_pending_in(channels)
     }
 
     /// Returns this node's current position in each known stream of `channels`. Messages after those

@@ -54,6 +54,7 @@ impl Node {
 
     /// Makes this node a custodian of one channel, whatever its role.
     pub fn add_custody_channel(&mut self, channel: ChannelName) {
+        self.broadcast.pin_channel(&mut self.cx, &channel);
         self.publish.add_custody_channel(&self.cx, channel);
     }
 

@@ -1,9 +1,12 @@
 //! Public methods of `Node` for selecting the subscribed channels, fetching history and handling slow
 //! consumers.
 
+use std::time::Duration;
+
 use peerchannel_wire::{ChannelName, ChannelPattern, Sequence, StreamId, StreamRange};
 
 use crate::broadcast::{Interest, broadcast_env};
+use crate::context::Moment;
 use crate::history::{History, history_env};
 use crate::node::Node;
 use crate::output::PastItem;
@@ -44,7 +47,20 @@ impl Node {
     /// Like [`set_interest`](Self::set_interest), and also subscribes to the channels that match any of
     /// `patterns`.
     pub fn set_interest_matching(&mut self, now: Time, interest: Interest, patterns: Vec<ChannelPattern>) {
-        self.broadcast.set_interest(&mut broadcast_env!(self), now, interest, patterns);
+        self.set_interest_since(now, interest, patterns, Duration::ZERO);
+    }
+
+    /// Like [`set_interest_matching`](Self::set_interest_matching), for subscriptions that the application made up to
+    /// `age` ago. A [selective](crate::Config::selective) node fetches what was published since then.
+    pub fn set_interest_since(
+        &mut self,
+        now: Time,
+        interest: Interest,
+        patterns: Vec<ChannelPattern>,
+        age: Duration,
+    ) {
+        let since = Moment::at(now).minus(age);
+        self.broadcast.set_interest(&mut broadcast_env!(self), now, interest, patterns, since);
         self.dispatch(now);
         self.check_invariants();
     }

@@ -43,6 +43,7 @@ pub(super) struct RoleState {
     role: Role,
     /// Start of the current idle period, in which the node has a neighbor and no uncommitted messages.
     idle_since: Option<Time>,
+    has_all: bool,
     custodian: bool,
     /// Channels for which the node is a custodian regardless of its role.
     channels: BTreeSet<ChannelName>,
@@ -50,7 +51,13 @@ pub(super) struct RoleState {
 
 impl Default for RoleState {
     fn default() -> Self {
-        Self { role: Role::Custodian, idle_since: None, custodian: true, channels: BTreeSet::new() }
+        Self {
+            role: Role::Custodian,
+            idle_since: None,
+            has_all: true,
+            custodian: true,
+            channels: BTreeSet::new(),
+        }
     }
 }
 
@@ -68,6 +75,11 @@ impl RoleState {
         self.channels.clear();
     }
 
+    /// Sets whether the node receives every channel. If not, it is no custodian.
+    pub(super) const fn set_has_all(&mut self, has_all: bool) {
+        self.has_all = has_all;
+    }
+
     /// Returns whether this node is a custodian of a channel.
     pub(super) fn keeps(&self, channel: &ChannelName) -> bool {
         self.custodian || self.channels.contains(channel)
@@ -83,7 +95,7 @@ impl RoleState {
             Role::Transient => None,
             Role::Auto => Some(self.idle_since.map_or(established, |since| established.min(since + IDLE))),
         };
-        self.custodian = from.is_some_and(|from| from <= now);
+        self.custodian = self.has_all && from.is_some_and(|from| from <= now);
         from.filter(|from| *from > now)
     }
 

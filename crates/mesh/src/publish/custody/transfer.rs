@@ -27,7 +27,9 @@ impl Publisher {
     /// Implements `Node::set_role`.
     pub(crate) fn set_role(&mut self, env: &mut Env<'_>, now: Time, role: Role) {
         if env.cx.leaving == Leaving::No {
-            self.custody.role.set(if env.cx.config.intermittent { Role::Transient } else { role });
+            let role = if env.cx.config.intermittent { Role::Transient } else { role };
+            self.custody.role.set(role);
+            env.broadcast.set_may_keep(env.cx, now, role != Role::Transient);
             self.update_custody(env, now);
         }
     }
@@ -56,6 +58,8 @@ impl Publisher {
         if env.cx.is_closing() {
             return;
         }
+        let selection = env.broadcast.streams().selection();
+        self.custody.role.set_has_all(selection.has_all() && selection.is_settled());
         let was_custodian = self.custody.is_custodian();
         let (linked, committed) = (env.links.has_neighbors(), self.publishing.all_committed());
         if let Some(at) = self.custody.role.update(now, env.cx.started, linked, committed) {
@@ -99,7 +103,12 @@ impl Publisher {
         let Some(link) = env.links.get(id) else { return };
         let unverifiable =
             env.broadcast.streams().newest_unverifiable(env.cx, env.membership, now, link.peer);
-        let mut status = env.broadcast.absence().status(now, unverifiable);
+        // A member that stands in has not seen the streams that its other neighbors have expired.
+        let stands_in = env.cx.config.selective && env.broadcast.streams().selection().has_all();
+        let others =
+            env.links.flooding().filter(|other| other.id != id).filter_map(|other| other.status.forgotten());
+        let forgotten = if stands_in { others.max() } else { None };
+        let mut status = env.broadcast.absence().status(now, unverifiable.max(forgotten));
         status.custodian = self.custody.is_custodian();
         status.leaving = env.cx.leaving != Leaving::No;
         env.links.send_extension(env.cx, id, &Extension::Status(status));
@@ -187,8 +196,10 @@ impl Publisher {
         let end = |range: &StreamRange| Position { stream: range.stream().clone(), contiguous: range.last() };
         let placed: Vec<Position> = request.ranges.iter().filter(placed).map(end).collect();
         let probe = placed.len() < request.ranges.len();
+        let follows = |link: &&Link| request.ranges.iter().any(|range| link.follows(range.stream()));
+        let asked: Vec<LinkId> = env.links.flooding().filter(follows).map(|link| link.id).collect();
         let frame = Extension::CustodyRequest(request);
-        for id in env.links.flooding_ids().into_iter().filter(|id| Some(*id) != except) {
+        for id in asked.into_iter().filter(|id| Some(*id) != except) {
             if env.links.supports(id, Features::CUSTODY) {
                 env.links.send_extension(env.cx, id, &frame);
             } else if probe && env.links.get(id).is_some_and(|link| self.peers.of_mut(link).admit_probe(now))

@@ -15,7 +15,7 @@ use peerchannel_wire::{ControlFrame, Features, Receipt, RollCall, Sequence, Stre
 
 use super::aggregation::{Call, Downstream, EarlierCalls, Pace};
 use super::lag::CHECK_EVERY;
-use crate::broadcast::{Broadcast, Inbound};
+use crate::broadcast::Inbound;
 use crate::context::Timer;
 use crate::input::LinkId;
 use crate::publish::{Env, Publisher};
@@ -88,7 +88,7 @@ impl Publisher {
             self.end_call(env, now, call_to_evict);
         }
         let here = self.effective_position(env, upstream, &call.messages);
-        let to = env.broadcast.roll_call_peers(
+        let mut to = env.broadcast.roll_call_peers(
             env.cx,
             env.links,
             now,
@@ -96,6 +96,7 @@ impl Publisher {
             call.messages.stream().origin,
             call.route,
         );
+        to.retain(|id| call.count || env.links.follows(*id, call.messages.stream()));
         for link in &to {
             env.cx.send_control(*link, ControlFrame::RollCall(call.clone()));
         }
@@ -125,9 +126,8 @@ impl Publisher {
 
     /// Returns the position in a roll call's stream that this node reports as its own.
     ///
-    /// If this node has asked the neighbor that sent the call to stop pushing the stream, it reports the
-    /// call's messages as received. That neighbor counts this node only once the neighbor has those messages
-    /// itself.
+    /// If this node has asked the neighbor that sent the call not to push the stream, it reports the call's
+    /// messages as received. That neighbor counts this node only once the neighbor has those messages itself.
     fn effective_position(
         &self,
         env: &Env<'_>,
@@ -135,8 +135,10 @@ impl Publisher {
         messages: &StreamRange,
     ) -> Sequence {
         let position = env.broadcast.streams().position_and_gap(env.cx, messages.stream()).0;
-        let kept = upstream
-            .is_some_and(|upstream| env.broadcast.streams().is_suppressed_by(messages.stream(), upstream));
+        let (streams, stream) = (env.broadcast.streams(), messages.stream());
+        let kept = upstream.is_some_and(|upstream| {
+            streams.is_suppressed_by(stream, upstream) || !streams.selection().includes(stream)
+        });
         if kept { position.max(messages.last()) } else { position }
     }
 
@@ -147,10 +149,6 @@ impl Publisher {
         let consumed =
             env.broadcast.streams().get(call.messages.stream()).and_then(|inbound| inbound.consumed());
         consumed.filter(|_| !call.count).map_or(position, |consumed| consumed.min(position))
-    }
-
-    fn is_stream_suppressed(&self, broadcast: &Broadcast, stream: &StreamId) -> bool {
-        broadcast.streams().get(stream).is_some_and(Inbound::is_suppressed)
     }
 
     // ---- answering ---------------------------------------------------------
@@ -239,9 +237,9 @@ impl Publisher {
         let (position, whole_after) =
             (self.position_for(env, call), env.broadcast.streams().position_and_gap(env.cx, stream).1);
         let here = last <= position;
-        let whole = whole_after < call.messages.first() || self.is_stream_suppressed(env.broadcast, stream);
+        let whole = whole_after < call.messages.first() || has_declined(env, &call.messages);
         // Neighbors that opted out of the stream count only once this node has the messages for them.
-        let waits = |id| !here && env.broadcast.is_unwanted_by(id, stream);
+        let waits = |id| !here && env.broadcast.is_unwanted_by(env.links, id, stream);
         let has_all = here && whole && call.upstream.is_some();
         (position, call.downstream_members(|link| !waits(link)).saturating_add(u32::from(has_all)))
     }
@@ -358,6 +356,18 @@ impl Publisher {
         }
         self.end_calls_if_done(env, now);
     }
+}
+
+/// Returns whether this node lacks messages only because it did not want them.
+fn has_declined(env: &Env<'_>, messages: &StreamRange) -> bool {
+    let streams = env.broadcast.streams();
+    let stream = messages.stream();
+    let precede_selection = |inbound: &Inbound| {
+        let last_hole = streams.position_and_gap(env.cx, stream).1;
+        env.cx.config.selective && inbound.was_skipped(messages.first()) && inbound.was_skipped(last_hole)
+    };
+    !streams.selection().includes(stream)
+        || streams.get(stream).is_some_and(|inbound| inbound.is_suppressed() || precede_selection(inbound))
 }
 
 /// Returns whether a neighbor of release 0.1.0 may be ignoring a roll call's stream. This is assumed if the

@@ -25,6 +25,7 @@ mod outages;
 mod pauses;
 mod receipts;
 mod revocations;
+mod selective;
 mod snapshots;
 mod suspension;
 mod timelines;

@@ -152,6 +152,8 @@ pub struct World {
     control_lanes: BTreeMap<(usize, LinkId), ControlLane>,
     /// Bytes of control frames that were sent.
     pub control_bytes: u64,
+    /// Bytes of control and data frames that were sent to each node.
+    pub bytes_to: BTreeMap<usize, u64>,
     /// Stopped nodes and their queued events.
     stopped: BTreeMap<usize, Vec<Scheduled>>,
     /// Whether the mesh requires certificates.
@@ -229,6 +231,7 @@ impl World {
             control_rate: None,
             control_lanes: BTreeMap::new(),
             control_bytes: 0,
+            bytes_to: BTreeMap::new(),
             stopped: BTreeMap::new(),
             certified: false,
             revoked: BTreeSet::new(),
@@ -343,10 +346,15 @@ impl World {
 
     /// Restricts a node's subscriptions to `channels`.
     pub fn subscribe_only(&mut self, index: usize, channels: &[&str]) {
-        let channels: BTreeSet<ChannelName> = channels.iter().map(|name| channel(name)).collect();
-        self.last.retain(|(node, _), _| *node != index);
-        self.interests.insert(index, channels.clone());
+        self.expect_in(index, channels);
+        let channels = self.interests[&index].clone();
         self.with(index, |node, now| node.set_interest(now, Interest::Only(channels)));
+    }
+
+    /// Records only a node's deliveries in `channels`, without telling the node.
+    pub fn expect_in(&mut self, index: usize, channels: &[&str]) {
+        self.last.retain(|(node, _), _| *node != index);
+        self.interests.insert(index, channels.iter().map(|name| channel(name)).collect());
     }
 
     /// Returns the member record with which a node started.

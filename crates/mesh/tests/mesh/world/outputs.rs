@@ -196,6 +196,7 @@ impl World {
         assert!(bytes.len() <= limits::CONTROL_FRAME_MAX, "a control frame of {} bytes", bytes.len());
         let to = self.other(wire, index, link);
         self.control_bytes += bytes.len() as u64;
+        *self.bytes_to.entry(self.wires[wire].ends[to].node).or_default() += bytes.len() as u64;
         let wait = self.queue_control(index, link, bytes.len());
         self.schedule(self.arrival(wire) + wait, Scheduled::Control { wire, to, bytes });
     }
@@ -216,6 +217,7 @@ impl World {
         let encoded = encoder.encode(frame).unwrap();
         let bytes = Bytes::from([encoded.head, encoded.body].concat());
         self.data_bytes += bytes.len() as u64;
+        *self.bytes_to.entry(self.wires[wire].ends[to].node).or_default() += bytes.len() as u64;
         self.send_or_queue(index, link, wire, Scheduled::Data { wire, to, lane, bytes });
     }
 
