@@ -47,6 +47,8 @@ pub(crate) struct Registry {
     clock: WallClock,
     // Whether every subscription yields this node's own live messages.
     echo: bool,
+    // Whether the node receives only the subscribed channels, even right after its join.
+    selective: bool,
     subscribed: Mutex<Subscribers>,
     // Set when the subscribed channels may have changed, and cleared by the driver.
     interest_changed: AtomicBool,
@@ -59,6 +61,15 @@ pub(crate) struct Registry {
     admissions_refused: AtomicU64,
 }
 
+/// The channels and patterns that have subscribers.
+#[derive(Debug)]
+pub(crate) struct Subscribed {
+    pub(crate) interest: Interest,
+    pub(crate) patterns: Vec<ChannelPattern>,
+    /// When the earliest of the new subscriptions began.
+    pub(crate) added_since: Option<Instant>,
+}
+
 #[derive(Debug, Default)]
 struct Subscribers {
     // Whether the node has left the mesh. New subscriptions then end immediately.
@@ -68,6 +79,8 @@ struct Subscribers {
     patterns: Vec<(ChannelPattern, Vec<Feed>)>,
     all: Vec<Feed>,
     unfollowed: Vec<Weak<Inlet>>,
+    // The start of the earliest subscription that the driver has yet to learn of.
+    added_since: Option<Instant>,
     events: Vec<QueueSender<MeshEvent>>,
     directs: Vec<QueueSender<IncomingDirect>>,
     // The events since the join, for the first event subscription.
@@ -93,6 +106,7 @@ impl Registry {
             limits,
             clock,
             echo: true,
+            selective: false,
             subscribed,
             interest_changed,
             interest: Notify::new(),
@@ -106,6 +120,15 @@ impl Registry {
     /// Sets whether subscriptions yield this node's own live messages without asking for them.
     pub(crate) const fn with_echo(mut self, echo: bool) -> Self {
         self.echo = echo;
+        self
+    }
+
+    /// Sets whether the node is selective. The driver must then learn at once that nothing is subscribed yet.
+    pub(crate) fn with_selective(mut self, selective: bool) -> Self {
+        self.selective = selective;
+        if selective {
+            self.note_interest_change();
+        }
         self
     }
 
@@ -168,6 +191,8 @@ impl Registry {
     fn add_feed(&self, subscribed: &mut Subscribers, channels: &Channels, feed: Feed) {
         if !subscribed.closed {
             add(subscribed.list_of(channels), feed);
+            let since = subscribed.early().map_or_else(Instant::now, |early| early.since);
+            subscribed.added_since.get_or_insert(since);
             self.note_interest_change();
         }
     }
@@ -291,19 +316,18 @@ impl Registry {
         }
     }
 
-    /// Returns the channels that have subscribers. Right after the node joins, returns all channels, because
-    /// the application may not have subscribed yet.
-    pub(crate) fn interest(&self) -> Interest {
+    /// Returns what has subscribers. Right after a full member joins, that is all channels, because the application
+    /// may not have subscribed yet. A selective one instead fetches what was published since its join.
+    pub(crate) fn take_subscribed(&self) -> Subscribed {
         let mut subscribed = self.lock();
-        if subscribed.early().is_some() || !subscribed.all.is_empty() {
-            return Interest::Everything;
-        }
-        Interest::Only(subscribed.channels.keys().cloned().collect())
-    }
-
-    /// Returns the subscribed channel patterns.
-    pub(crate) fn patterns(&self) -> Vec<ChannelPattern> {
-        self.lock().patterns.iter().map(|(pattern, _)| pattern.clone()).collect()
+        let expects_any = subscribed.early().is_some() && !self.selective;
+        let interest = if expects_any || !subscribed.all.is_empty() {
+            Interest::Everything
+        } else {
+            Interest::Only(subscribed.channels.keys().cloned().collect())
+        };
+        let patterns = subscribed.patterns.iter().map(|(pattern, _)| pattern.clone()).collect();
+        Subscribed { interest, patterns, added_since: subscribed.added_since.take() }
     }
 
     /// Returns whether the set of subscribed channels may have changed since the last call.
@@ -487,7 +511,7 @@ impl Subscribers {
 
     /// Returns the buffer of early messages, unless it has expired.
     fn early(&mut self) -> Option<&mut Early> {
-        if self.early.as_ref().is_some_and(|early| Instant::now() >= early.until) {
+        if self.early.as_ref().is_some_and(|early| early.since.elapsed() >= EARLY_FOR) {
             self.early = None;
         }
         self.early.as_mut()
@@ -499,7 +523,7 @@ impl Subscribers {
 /// sending.
 #[derive(Debug)]
 struct Early {
-    until: Instant,
+    since: Instant,
     items: VecDeque<(ChannelName, Incoming)>,
     bytes: usize,
     // Number of dropped messages per channel. The core bounds the number of channels.
@@ -508,8 +532,7 @@ struct Early {
 
 impl Early {
     fn new() -> Self {
-        let until = Instant::now() + EARLY_FOR;
-        Self { until, items: VecDeque::new(), bytes: 0, dropped: HashMap::new() }
+        Self { since: Instant::now(), items: VecDeque::new(), bytes: 0, dropped: HashMap::new() }
     }
 
     /// Buffers an item, dropping and counting the oldest ones on overflow.
@@ -603,20 +626,20 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn node_is_interested_in_a_channel_only_while_subscribed() {
         let registry = registry();
-        assert_eq!(registry.interest(), Interest::Everything, "nobody could subscribe yet");
+        assert_eq!(registry.take_subscribed().interest, Interest::Everything, "nobody could subscribe yet");
         tokio::time::sleep(EARLY_FOR).await;
-        assert_eq!(registry.interest(), Interest::Only([].into()));
+        assert_eq!(registry.take_subscribed().interest, Interest::Only([].into()));
         let only_a = registry.messages(&Channels::One(channel("a")), usize::MAX);
         assert!(registry.take_interest_change() && !registry.take_interest_change());
-        assert_eq!(registry.interest(), Interest::Only([channel("a")].into()));
+        assert_eq!(registry.take_subscribed().interest, Interest::Only([channel("a")].into()));
         let all = registry.messages(&Channels::All, usize::MAX);
-        assert_eq!(registry.interest(), Interest::Everything);
+        assert_eq!(registry.take_subscribed().interest, Interest::Everything);
         registry.take_interest_change();
         drop((only_a, all));
         // The closed subscriptions are detected on the next delivery.
         registry.deliver(&channel("a"), &[Incoming::Lagged(1)]);
         assert!(registry.take_interest_change());
-        assert_eq!(registry.interest(), Interest::Only([].into()));
+        assert_eq!(registry.take_subscribed().interest, Interest::Only([].into()));
     }
 
     #[tokio::test(start_paused = true)]
@@ -628,12 +651,12 @@ mod tests {
         for name in ["a/x", "a", "a/y", "b/x"] {
             registry.deliver(&channel(name), &[Incoming::Lagged(1)]);
         }
-        assert_eq!((read(&matching), registry.patterns()), (2, vec![pattern]));
-        assert_eq!(registry.interest(), Interest::Only([].into()));
+        assert_eq!((read(&matching), registry.take_subscribed().patterns), (2, vec![pattern]));
+        assert_eq!(registry.take_subscribed().interest, Interest::Only([].into()));
         registry.take_interest_change();
         drop(matching);
         registry.deliver(&channel("a/x"), &[Incoming::Lagged(1)]);
-        assert!(registry.take_interest_change() && registry.patterns().is_empty());
+        assert!(registry.take_interest_change() && registry.take_subscribed().patterns.is_empty());
     }
 
     #[tokio::test(start_paused = true)]

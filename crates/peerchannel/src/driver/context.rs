@@ -1,9 +1,10 @@
 //! The handles that all parts of a driver share.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use peerchannel_mesh::{DirectError, Node};
-use peerchannel_wire::{MemberName, MemberStatus, NodeId};
+use peerchannel_mesh::{DirectError, Interest, Node};
+use peerchannel_wire::{Channels, MemberName, MemberStatus, NodeId};
 
 use super::parts::Parts;
 use crate::credentials::Env;
@@ -31,6 +32,21 @@ impl Context {
     pub(super) fn env(&self) -> Env<'_> {
         let roster = self.parts.roster().map(Arc::as_ref);
         Env::new(&self.core, &self.host, &self.listeners, self.node.state().identity(), roster)
+    }
+
+    /// Tells the core which channels this node subscribes to or archives.
+    pub(super) fn update_interest(&self) {
+        let mut subscribed = self.registry.take_subscribed();
+        for archived in self.host.archived() {
+            match archived {
+                Channels::Matching(pattern) => subscribed.patterns.push(pattern.clone()),
+                _ => subscribed.interest = Interest::Everything,
+            }
+        }
+        self.core.with(|core, now| {
+            let age = subscribed.added_since.map_or(Duration::ZERO, |since| since.elapsed());
+            core.set_interest_since(now, subscribed.interest, subscribed.patterns, age);
+        });
     }
 
     /// Returns a member's name, or an empty name if it is not known yet.

@@ -68,6 +68,8 @@ impl Histories {
         };
         let arrivals = Arc::default();
         let (beginning, inlet, receiver) = cx.registry.messages_after(&channels, largest, &arrivals);
+        // A selective node has no positions in a channel before it selects it.
+        cx.update_interest();
         if echo {
             cx.core.with(|core, _| core.enable_echo());
             if let Some(inlet) = inlet.upgrade() {

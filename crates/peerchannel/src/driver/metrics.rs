@@ -81,6 +81,8 @@ const METRICS: &[Metric] = &[
     total("peerchannel_messages_missing_total", |s| s.mesh.gaps, "Messages that live repair gave up on: gaps, unless an archive has them"),
     total("peerchannel_messages_duplicate_total", |s| s.mesh.duplicates, "Duplicate messages received"),
     total("peerchannel_messages_forwarded_total", |s| s.mesh.forwarded, "Messages forwarded, counted per link"),
+    gauge("peerchannel_selecting", |s| s.mesh.selecting, "1 while this node receives only the channels that it subscribes to"),
+    total("peerchannel_stand_ins_total", |s| s.mesh.stand_ins, "Times that this selective node began to stand in as a full member"),
     total("peerchannel_messages_spared_total", |s| s.mesh.spared, "Messages not sent to uninterested neighbors, counted per link"),
     total("peerchannel_messages_repaired_total", |s| s.mesh.repairs, "Messages recovered by repair"),
     total("peerchannel_messages_served_total", |s| s.mesh.served, "Messages sent in answer to repair requests"),

@@ -109,7 +109,8 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     let mesh = mesh_id(&plan.mesh, kind);
     let reservation = Reservation::new(node.state().clone(), mesh, &plan.mesh)?;
     let registry = Registry::new(QueueLimits::new(&plan.config), node.state().clock().clone());
-    let registry = Arc::new(registry.with_echo(plan.config.mesh.echo));
+    let registry =
+        Arc::new(registry.with_echo(plan.config.mesh.echo).with_selective(plan.config.mesh.selective));
     let listeners = Arc::new(Listeners::new(registry.clone()));
     let mut key_cache = None;
     let (password, ticket) = match plan.password {

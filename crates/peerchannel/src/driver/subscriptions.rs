@@ -1,8 +1,7 @@
 //! The subscription state that the driver reports to the core: the subscribed channels, the resulting role of
 //! this node, and the position of the slowest reader.
 
-use peerchannel_mesh::{Interest, Role};
-use peerchannel_wire::Channels;
+use peerchannel_mesh::Role;
 
 use super::catch_up::Consumers;
 use super::context::Context;
@@ -29,20 +28,10 @@ impl Subscriptions {
             return;
         }
         history::follow_archives(cx, tasks);
-        let mut interest = cx.registry.interest();
-        let mut patterns = cx.registry.patterns();
-        for archived in cx.host.archived() {
-            match archived {
-                Channels::Matching(pattern) => patterns.push(pattern.clone()),
-                _ => interest = Interest::Everything,
-            }
-        }
+        cx.update_interest();
         let subscribes =
             self.role == Role::Auto && (cx.listeners.any_open() || cx.registry.has_subscribers());
-        cx.core.with(|core, now| {
-            core.set_interest_matching(now, interest, patterns);
-            core.set_role(now, if subscribes { Role::Custodian } else { self.role });
-        });
+        cx.core.with(|core, now| core.set_role(now, if subscribes { Role::Custodian } else { self.role }));
     }
 
     /// Refills lagging lossless subscriptions from retention, and reports their positions to the core.

@@ -12,6 +12,10 @@ use crate::platform::wall_ms;
 /// Maximum number of older members that a node with few neighbors asks too. One of them may be asleep.
 const OLDER_MEMBERS_MAX: usize = 2;
 
+/// Maximum number of selective members that are asked because they are older than all full ones (a guess). Each
+/// retains only its own channels.
+const OLDER_SELECTIVE_MAX: usize = 8;
+
 /// A read-only view of the members of a mesh.
 pub(crate) struct Members<'a>(&'a Weak<SharedCore>);
 
@@ -38,21 +42,52 @@ impl<'a> Members<'a> {
     /// Returns the oldest live members, if they joined before this node and all its neighbors. A member retains
     /// nothing from before its join, and a new node's only neighbor may have just restarted.
     pub(crate) fn older_than_neighbors(&self) -> Vec<NodeId> {
-        let mut older = self.older_than(&self.neighbors());
+        let neighbors = self.neighbors();
+        let mut older = self.older_than(&neighbors);
         older.truncate(OLDER_MEMBERS_MAX);
+        let mut selective = self.older_than_full_members();
+        selective.retain(|node| !neighbors.contains(node) && !older.contains(node));
+        older.extend(selective.into_iter().take(OLDER_SELECTIVE_MAX));
         older
+    }
+
+    /// Returns the awake selective members that joined before this node and all awake full members, oldest first.
+    fn older_than_full_members(&self) -> Vec<NodeId> {
+        self.read(|core, _| {
+            let is_older = |member: &MemberView| may_answer(member) && member.epoch < core.epoch();
+            let mut members: Vec<_> = core.members().filter(is_older).collect();
+            members.sort_unstable_by_key(|member| (member.epoch, member.node));
+            members
+                .into_iter()
+                .map(|member| member.node)
+                .take_while(|node| is_selective(core, *node))
+                .collect()
+        })
     }
 
     /// Returns the awake members that joined before this node and all of `others`, oldest first. Returns none if
     /// no member of `others` is known.
+    ///
+    /// The age of a selective member does not show what it retains, so full members are compared first.
     pub(crate) fn older_than(&self, others: &[NodeId]) -> Vec<NodeId> {
         self.read(|core, _| {
-            let epochs = others.iter().filter_map(|node| Some(core.member(*node)?.epoch));
-            let Some(earliest) = epochs.min().map(|epoch| epoch.min(core.epoch())) else { return Vec::new() };
-            let mut older: Vec<_> =
-                core.members().filter(|member| may_answer(member) && member.epoch < earliest).collect();
-            older.sort_unstable_by_key(|member| (member.epoch, member.node));
-            older.into_iter().map(|member| member.node).collect()
+            let is_full = |node| !is_selective(core, node);
+            let mut members: Vec<_> = core.members().collect();
+            if !members.iter().any(|member| others.contains(&member.node)) {
+                return Vec::new();
+            }
+            let me = members.first().map(|member| member.node);
+            members.sort_unstable_by_key(|member| (member.epoch, member.node));
+            let is_compared = |node| Some(node) == me || others.contains(&node);
+            let older_among = |counts: &dyn Fn(NodeId) -> bool| -> Vec<NodeId> {
+                let counted = || members.iter().filter(|member| counts(member.node));
+                let earliest = counted().find(|member| is_compared(member.node)).map(|member| member.epoch);
+                let older =
+                    counted().take_while(|member| earliest.is_none_or(|earliest| member.epoch < earliest));
+                older.filter(|member| may_answer(member)).map(|member| member.node).collect()
+            };
+            let full = older_among(&is_full);
+            if full.is_empty() { older_among(&|_| true) } else { full }
         })
     }
 
@@ -123,6 +158,10 @@ fn is_alive(core: &Node, node: NodeId) -> bool {
 }
 
 /// Returns whether a member is neither asleep nor known to be gone.
+fn is_selective(core: &Node, node: NodeId) -> bool {
+    record_of(core, node).is_some_and(|known| known.record.is_selective())
+}
+
 fn may_answer(member: &MemberView) -> bool {
     member.status == MemberStatus::Alive && !member.suspended
 }

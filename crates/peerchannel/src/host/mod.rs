@@ -53,6 +53,9 @@ use crate::dispatch::Registry;
 use crate::net::AdmittedStream;
 use crate::types::{Left, MemberInfo, StreamError};
 
+/// The core has no event for a baseline, which arrives shortly after a neighbor connects.
+const BASELINE_POLL: Duration = Duration::from_millis(10);
+
 /// A background task that runs until this node leaves the mesh.
 pub(crate) type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -129,8 +132,6 @@ impl Host {
     /// Waits until this node has received the member table and its baseline, which is the position of each
     /// stream when it joined. Cancel safe.
     pub(crate) async fn settled(&self) -> Result<(), Left> {
-        // The core has no event for the baseline, which arrives shortly after the first neighbor connects.
-        const POLL: Duration = Duration::from_millis(10);
         // A neighbor of release 0.1.0 may never complete the table of members.
         const POLLS_FOR_MEMBERS: u32 = 200;
         for polls in 0.. {
@@ -139,7 +140,16 @@ impl Host {
                 break;
             }
             self.watches.wait_for(|readiness| readiness.online).await?;
-            sleep(POLL).await;
+            sleep(BASELINE_POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Waits until a selective node has the position of each stream in channels that it has just added. Cancel safe.
+    pub(crate) async fn selected(&self, channels: &Channels) -> Result<(), Left> {
+        while self.core.upgrade().ok_or(Left)?.with(|core, _| core.awaits_positions(channels)) {
+            self.watches.wait_for(|readiness| readiness.online).await?;
+            sleep(BASELINE_POLL).await;
         }
         Ok(())
     }

@@ -183,7 +183,10 @@ impl Driver {
             let Some(wait) = self.machine.poll_wait() else { return pending().await };
             let channels = self.subscriber.inlet().channels();
             match wait {
-                Wait::Mesh => self.host.can_replay().await?,
+                Wait::Mesh => {
+                    self.host.can_replay().await?;
+                    self.host.selected(channels).await?;
+                }
                 // The semaphore is never closed.
                 Wait::Turn => self.turn = self.turns.clone().acquire_owned().await.ok(),
                 Wait::Room => self.subscriber.room().await,

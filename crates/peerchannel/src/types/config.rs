@@ -48,14 +48,15 @@ impl Config {
     }
 
     /// Returns settings for a device on a battery or a metered connection: [low-power
-    /// connections](crate::NodeOptions::low_power_connections), no relaying for others by default, and
-    /// resolver queries and liveness checks every 30 min.
+    /// connections](crate::NodeOptions::low_power_connections), no relaying for others by default, [only the
+    /// subscribed channels](crate::MeshConfig::selective), and resolver queries and liveness checks every 30 min.
     ///
     /// An idle member of a small mesh then uses about a tenth of the traffic. Messages are not delayed, but
     /// it takes up to 33.5 s instead of 9.5 s to detect that an idle link is dead.
     #[must_use]
     pub fn low_power() -> Self {
         let mut config = Self { low_power_connections: true, ..Self::default() };
+        config.mesh.selective = true;
         config.mesh.resolve_interval = Duration::from_mins(30);
         config.mesh.audit_interval = Duration::from_mins(30);
         config

@@ -109,6 +109,8 @@ async fn crashed_low_power_member_stalls_a_publisher_no_longer_than_another_memb
     let mut times = Vec::new();
     for config in [Config::default(), Config::low_power()] {
         let (world, members) = five(config, Duration::from_secs(60)).await;
+        let _subscription = members[SAVER].channel("c").subscribe();
+        sleep(Duration::from_secs(60)).await;
         world.network.silence(members[SAVER].local_address());
         let (start, channel) = (Instant::now(), members[0].channel("c"));
         // More than the publish window.

@@ -27,6 +27,7 @@ mod port;
 mod presence;
 mod requests;
 mod resolvers;
+mod selective;
 mod shutdown;
 mod spellings;
 mod standalone;

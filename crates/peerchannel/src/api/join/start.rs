@@ -19,6 +19,8 @@ pub(super) async fn start(mut join: Join) -> Result<Mesh, JoinError> {
     join.config.mesh.standalone |= join.standalone;
     join.config.validate()?;
     let (role, store) = role::resolve(&join.config.mesh, join.role, join.store, join.outbox)?;
+    // An archive keeps channels for others, and an outbox needs the positions of its earlier runs.
+    join.config.mesh.selective &= store.is_none() && !join.config.mesh.standalone;
     let member = Member::choose(join.credential.member.take(), &mesh, &mut join.resolvers).await?;
     let spelling = if join.literal_name { Spelling::Literal } else { Spelling::OfTicket };
     let has_authorities = member.is_some() || join.credential.certificate.is_some();

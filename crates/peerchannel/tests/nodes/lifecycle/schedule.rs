@@ -1,10 +1,10 @@
-//! A randomized test scenario with subscribers that pause, members that restart, waves of one-shot
+//! A randomized test scenario with subscribers that pause or change their channels, members that restart, waves of one-shot
 //! publishers, and outages of the whole host. It ends with a crash, which all members must report.
 
 use std::time::Duration;
 
 use chacha20::ChaCha8Rng;
-use peerchannel::{Identity, Mesh, Role};
+use peerchannel::{Config, Identity, Mesh, Role};
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -47,6 +47,9 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         }
     }
     tasks.spawn(actor(&mut rng).host_outages());
+    for _ in 0..rng.random_range(0..=2) {
+        tasks.spawn(actor(&mut rng).selective_subscriber());
+    }
     let mut survivors: Vec<Mesh> = tasks.join_all().await.into_iter().flatten().collect();
     for _ in 0..SETTLE_MAX {
         if oracle.verdict().violations.is_empty() {
@@ -93,6 +96,25 @@ impl Actor {
             self.world.network.restore(address(self.host));
             mesh.resume().await.unwrap();
         }
+        Some(mesh)
+    }
+
+    /// Changes its channels a few times. It subscribes for good at any moment, even while it is cut off.
+    async fn selective_subscriber(mut self) -> Option<Mesh> {
+        let mut config = Config::default();
+        config.mesh.selective = true;
+        let mesh = self.world.join(self.host).config(config).await.unwrap();
+        for _ in 0..self.rng.random_range(0..=3) {
+            let _subscription = mesh.channel(if self.rng.random() { CHANNEL } else { "other" }).subscribe();
+            self.wait(4000).await;
+        }
+        if self.rng.random_bool(0.3) {
+            self.world.network.silence(address(self.host));
+        }
+        self.wait(8000).await;
+        self.oracle.subscribe(self.host, &mesh);
+        self.wait(12_000).await;
+        self.world.network.restore(address(self.host));
         Some(mesh)
     }
 

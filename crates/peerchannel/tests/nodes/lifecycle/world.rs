@@ -9,6 +9,7 @@ use chacha20::ChaCha8Rng;
 use peerchannel::resolver::{BoxFuture, Found, Lease, MeshKey, Registration, Resolver, ResolverError};
 use peerchannel::{Config, Join, Mesh, NodeId};
 use peerchannel_simnet::{Conditions, Network};
+use peerchannel_wire::Features;
 use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
@@ -69,7 +70,16 @@ impl World {
         let join = Mesh::join("lifecycle").socket(self.network.socket(address(host)));
         let saves_power = self.has_low_power_hosts() && (self.seed + u64::from(host)) % 3 == 2;
         let config = if saves_power { Config::low_power() } else { Config::default() };
-        join.custom_resolver(resolver).wall_clock(self.clock()).config(config)
+        let join = join.custom_resolver(resolver).wall_clock(self.clock()).config(config);
+        if !saves_power && self.predates_selection(host) {
+            return join.offer(Features::SUPPORTED & !Features::SELECTION);
+        }
+        join
+    }
+
+    /// With every fifth seed, half of the hosts are like a release that does not know selective members.
+    const fn predates_selection(&self, host: u16) -> bool {
+        self.seed % 5 == 4 && host.is_multiple_of(2)
     }
 
     pub(crate) const fn has_low_power_hosts(&self) -> bool {
@@ -81,10 +91,12 @@ impl World {
         self.join(host).config(Config::default())
     }
 
-    /// Makes a node intermittent, like a browser tab, if the seed is odd.
+    /// Makes a node intermittent, like a browser tab, if the seed is odd. With every other such seed, it is also
+    /// selective.
     pub(crate) fn tab(&self, join: Join) -> Join {
         let mut config = Config::default();
         config.mesh.intermittent = true;
+        config.mesh.selective = self.seed % 4 == 1;
         if self.seed % 2 == 1 { join.config(config) } else { join }
     }
 
