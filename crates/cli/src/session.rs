@@ -340,6 +340,12 @@ async fn prepare(
     Ok(join)
 }
 
+/// Makes a command that ends by itself receive only the channels that it reads, unless the user's tuning says otherwise.
+/// `options` must be complete.
+pub(crate) fn select_channels(options: &mut MeshOptions) {
+    options.tuning.splice(0..0, "selective=true".parse());
+}
+
 /// Builds the library's configuration from the options, without validating it.
 pub(crate) fn config(options: &MeshOptions) -> Config {
     let mut config = match options.preset {

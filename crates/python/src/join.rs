@@ -121,6 +121,7 @@ fn config(settings: &Bound<'_, PyDict>) -> PyResult<Config> {
             "low_power" => {}
             "low_power_connections" => config.low_power_connections = flag()?,
             "standalone" => config.mesh.standalone = flag()?,
+            "selective" => config.mesh.selective = flag()?,
             "intermittent" => config.mesh.intermittent = flag()?,
             "subscription_bytes" => config.subscription_bytes = count()?,
             "subscription_items" => config.subscription_items = count()?,

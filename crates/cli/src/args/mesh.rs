@@ -146,8 +146,8 @@ pub(crate) struct MeshOptions {
     /// Refuse new neighbors above this number
     #[arg(long, value_name = "N", help_heading = MESH)]
     pub(crate) max_neighbors: Option<usize>,
-    /// A set of defaults: default, low-power (less idle traffic, slower failure detection), or peer-channel
-    /// (2/3/7 links, 64 KiB messages, echo)
+    /// A set of defaults: default, low-power (only subscribed channels, less idle traffic, slower failure
+    /// detection), or peer-channel (2/3/7 links, 64 KiB messages, echo)
     #[arg(long, value_name = "PRESET", help_heading = MESH, value_parser = parse_preset)]
     pub(crate) preset: Option<Preset>,
     /// Also deliver this node's messages to its own subscriptions
@@ -155,7 +155,8 @@ pub(crate) struct MeshOptions {
     pub(crate) echo: Option<bool>,
     /// Protocol features to offer, for rolling upgrades and rollbacks: all (default), none (as the first
     /// release), or a list of neighborhood, membership, trees, history, receipts, byte-streams,
-    /// large-messages, interest, grants, introductions, custody, stripes, epoch-recovery, expulsions
+    /// large-messages, interest, grants, introductions, custody, stripes, epoch-recovery, expulsions,
+    /// selection
     #[arg(long, value_name = "LIST", help_heading = MESH, value_parser = parse_features)]
     #[serde(serialize_with = "features_text")]
     pub(crate) features: Option<Features>,
@@ -237,7 +238,7 @@ fn parse_preset(text: &str) -> Result<Preset, String> {
 }
 
 /// The protocol features and their names in `--features`.
-const FEATURES: [(&str, Features); 15] = [
+const FEATURES: [(&str, Features); 16] = [
     ("neighborhood", Features::NEIGHBORHOOD),
     ("membership", Features::MEMBERSHIP),
     ("trees", Features::TREES),
@@ -253,6 +254,7 @@ const FEATURES: [(&str, Features); 15] = [
     ("stripes", Features::STRIPES),
     ("epoch-recovery", Features::EPOCH_RECOVERY),
     ("expulsions", Features::EXPULSIONS),
+    ("selection", Features::SELECTION),
 ];
 
 fn parse_features(text: &str) -> Result<Features, String> {
@@ -508,7 +510,8 @@ mod tests {
         assert_eq!(parse_features("all"), Ok(Features::SUPPORTED));
         assert_eq!(parse_features("none"), Ok(Features::NONE));
         let listed = "trees, membership, neighborhood,byte-streams,history,receipts,large-messages,interest,\
-                      grants,introductions,custody,stripes,epoch-recovery,request-sessions,expulsions";
+                      grants,introductions,custody,stripes,epoch-recovery,request-sessions,expulsions,\
+                      selection";
         assert_eq!(parse_features(listed), Ok(Features::SUPPORTED));
         assert!(parse_features("flight").unwrap_err().contains("\"flight\" is not a feature"));
     }

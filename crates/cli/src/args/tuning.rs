@@ -64,6 +64,8 @@ pub(crate) const KEYS: &[Key] = &[
         "Send keep-alives every 27s instead of every 3s, which is one part of the low-power preset"),
     key("intermittent", Switch(|c| &mut c.mesh.intermittent), "true or false",
         "This node may stop at any time, like a browser tab: publishers never wait for it, and it takes no custody"),
+    key("selective", Switch(|c| &mut c.mesh.selective), "true or false",
+        "Receive only the subscribed channels, unless the mesh needs this node as a full member; part of the low-power preset"),
     key("standalone", Switch(|c| &mut c.mesh.standalone), "true or false",
         "Also work without other members: commit and archive own messages, and serve history, as `mqtt` does"),
     key("full_mesh_members_max", Size(|c| &mut c.mesh.full_mesh_members_max), "1 to 65",

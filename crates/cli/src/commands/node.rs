@@ -73,6 +73,7 @@ pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> 
         mqtt::prepare(&mut options, plan, settings, &stop)?;
     }
     let broker = broker.map(|plan| plan.options);
+    let is_selective = session::config(&settings.complete(options.clone())).mesh.selective;
     let Some(mesh) = session::join_as(role, args.mesh.as_deref(), options, settings, &mut stop).await? else {
         return Ok(());
     };
@@ -80,7 +81,7 @@ pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> 
     let (publish, publisher) = publisher::start(mesh.clone(), lines.clone());
     let mut node = Node {
         events: mesh.events(),
-        inbox: Inbox::all(&mesh, args.lossless),
+        inbox: Inbox::all(&mesh, args.lossless, is_selective),
         directs: mesh.directs(),
         input: input::lines(COMMAND_BYTES_MAX),
         input_ended: false,
@@ -279,7 +280,7 @@ impl Node {
             Command::Publish(message) => self.pending = Some(PublishRequest { message, reference }),
             Command::Subscribe(channels, history) => {
                 let subscribed = match history {
-                    None => self.inbox.subscribe(&channels),
+                    None => self.inbox.subscribe(&self.mesh, &channels),
                     Some(history) => self.inbox.begin(&self.mesh, &channels, history).await,
                 };
                 self.conclude(reference, "subscribe", subscribed).await?;

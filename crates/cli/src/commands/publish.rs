@@ -82,9 +82,10 @@ pub(super) async fn run(mut args: PublishArgs, settings: &Settings, mut stop: St
     }
     let turns = Turns::new(options.outbox);
     let waiting = turns.wait();
+    let mut options = settings.complete_transient(args.options);
+    session::select_channels(&mut options);
     let Some(mesh) =
-        session::join_as(peerchannel::Role::Transient, name.as_deref(), args.options, settings, &mut stop)
-            .await?
+        session::join_as(peerchannel::Role::Transient, name.as_deref(), options, settings, &mut stop).await?
     else {
         return Err(Failure::runtime("stopped before anything was published"));
     };

@@ -65,6 +65,10 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
         // Insert at the front, so that the user's own tuning overrides these values.
         options.tuning.splice(0..0, WITH_HISTORY.into_iter().flat_map(str::parse));
     }
+    if args.until_caught_up {
+        options = settings.complete(options);
+        session::select_channels(&mut options);
+    }
     let Some(mesh) = session::join(args.mesh.as_deref(), options, settings, &mut stop).await? else {
         return goal.check(0, Cutoff::Signal);
     };

@@ -83,6 +83,42 @@ fn node_reports_only_the_subscribed_channels() {
 }
 
 #[test]
+fn selective_node_follows_overlapping_subscriptions_and_reports_each_message_once() {
+    let place = Place::open();
+    let (mut ann, _bob) = pair(&place);
+    let mut command =
+        crate::common::peerchannel(["node", "m", "--listen", "127.0.0.1:0", "--preset", "low-power"]);
+    command.args(["--resolver", &format!("static:{}", ann.addr())]).arg(place.credential());
+    let mut phone = Proc::start("phone", command);
+    phone.wait_neighbors(2, SOON);
+    let mut expected = Vec::new();
+    for (number, (command, field, channels, selected)) in [
+        ("subscribe", "channel", "a/x", &["a/x"][..]),
+        ("subscribe", "pattern", "a/#", &["a/x", "a/y"]),
+        ("unsubscribe", "channel", "a/x", &["a/y"]),
+        ("subscribe", "channel", "*", &["b", "a/x", "a/y"]),
+        ("unsubscribe", "channel", "*", &[]),
+        ("subscribe", "channel", "b", &["b"]),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        done(&mut phone, json!({ "cmd": command, field: channels }));
+        for channel in selected {
+            let payload = format!("{number} {channel}");
+            publish(&mut ann, channel, &payload);
+            phone.wait_from(0, "message", SOON, |event| event["payload"] == payload);
+            expected.push(payload);
+        }
+    }
+    crate::common::eventually("the node selects", SOON, || phone.stats()["selecting"] == 1);
+    publish(&mut ann, "a/x", "unselected");
+    publish(&mut ann, "b", "last");
+    expected.push("last".to_owned());
+    assert_eq!(payloads(&phone, "last"), expected);
+}
+
+#[test]
 fn messages_dropped_by_the_local_filter_are_not_reported_as_a_gap() {
     let place = Place::open();
     let (mut ann, mut bob) = pair(&place);

@@ -93,6 +93,8 @@ class Config(TypedDict, total=False):
     """Keep-alives every 27 s instead of 3 s, which is one part of that preset. Default false."""
     intermittent: bool
     """Publishers never wait for this node, and it takes no custody. Default false."""
+    selective: bool
+    """Receive only the subscribed channels. Default false, and true in the low-power preset."""
     standalone: bool
     """Also work without other members, as `Mesh.serve_mqtt` requires. Default false."""
     subscription_bytes: int

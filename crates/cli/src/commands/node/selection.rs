@@ -55,6 +55,11 @@ impl Selection {
         self.names.get(channel).copied().unwrap_or_else(|| self.has_by_pattern(channel))
     }
 
+    /// Returns whether the channels that no command has named are selected.
+    pub(super) const fn has_rest(&self) -> bool {
+        self.has_rest
+    }
+
     fn has_by_pattern(&self, channel: &ChannelName) -> bool {
         let last = self.patterns.iter().rfind(|(pattern, _)| pattern.contains(channel));
         last.map_or(self.has_rest, |(_, is_selected)| *is_selected)
