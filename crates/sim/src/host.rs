@@ -29,6 +29,8 @@ pub(crate) struct Host {
     /// Whether the node emulates the first Peer Channel release, which supports no optional protocol
     /// features.
     pub(crate) older: bool,
+    /// Whether the current process subscribes to the traffic.
+    pub(crate) subscribes: bool,
     /// Number of address changes.
     pub(crate) moves: u16,
     /// Time to transmit one byte, in units of 1/1024 ns.

@@ -182,6 +182,11 @@ impl Ledger {
 }
 
 impl Received {
+    /// Records a message at a process that does not subscribe, and so may skip others.
+    pub(crate) fn note_forwarded(&mut self, number: u32) {
+        set(&mut self.got, number);
+    }
+
     /// Returns whether the message was delivered.
     pub(crate) fn has(&self, number: u32) -> bool {
         is_set(&self.got, number)

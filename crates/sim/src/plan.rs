@@ -448,6 +448,14 @@ pub enum Happening {
     /// One node signs an expulsion of a name that is not in the mesh. The event's mark counts the nodes that accept
     /// it, and ends when the last one has.
     Expel,
+    /// The processes that start from now on differ in what they receive. Until then, all are full members that
+    /// subscribe to the traffic.
+    Interests {
+        /// The share that is [selective](Config::selective).
+        selective: f64,
+        /// The share that subscribes, among full and selective members alike.
+        subscribers: f64,
+    },
 }
 
 /// A selection among the running nodes.

@@ -151,6 +151,7 @@ impl Watch {
         self.counts.overloads += stats.overloads;
         for (branch, times) in [
             ("a message arrived by pull", stats.repairs),
+            ("core: stood in as a full member", stats.stand_ins),
             ("core: probed a tree", stats.tree_rounds),
             ("core: took another parent in a tree", stats.grafts),
             ("core: cut a link from a tree", stats.cuts),

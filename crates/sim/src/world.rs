@@ -152,6 +152,7 @@ pub struct World {
     plan: Plan,
     /// The plan's node configuration, shared by all nodes.
     config: Arc<Config>,
+    interests: Option<life::Interests>,
     now: u64,
     end: u64,
     queue: Queue<Event>,
@@ -229,6 +230,7 @@ impl World {
             ChannelName::new(CHANNEL).map_err(|error| PlanError { field: "name", why: error.to_string() })?;
         let mut world = Self {
             config: Arc::new(plan.config.clone()),
+            interests: None,
             now: 0,
             end: ns(plan.duration),
             queue: Queue::new(),

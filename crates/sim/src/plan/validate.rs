@@ -105,6 +105,11 @@ impl Happening {
             Self::Pause { stands, every: Some(every), .. } if every <= stands => {
                 wrong("a pause must be shorter than its period")
             }
+            Self::Interests { selective, subscribers }
+                if ![selective, subscribers].iter().all(|share| (0.0..=1.0).contains(*share)) =>
+            {
+                wrong("`selective` and `subscribers` must be shares from 0 to 1")
+            }
             _ => Ok(()),
         }
     }

@@ -33,6 +33,8 @@ pub(super) struct EventText {
     every: Option<Span>,
     handling: Option<Span>,
     migrates: Option<bool>,
+    selective: Option<Share>,
+    subscribers: Option<Share>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -51,6 +53,7 @@ enum Kind {
     Slow,
     Swizzle,
     Move,
+    Interests,
 }
 
 /// A resolver mode, as named in a scenario file.
@@ -103,6 +106,7 @@ impl Kind {
             Self::Slow => "slow",
             Self::Swizzle => "swizzle",
             Self::Move => "move",
+            Self::Interests => "interests",
         }
     }
 
@@ -120,6 +124,7 @@ impl Kind {
             Self::Pause => (true, &["stands", "every", "lasts"]),
             Self::Slow => (true, &["handling", "lasts"]),
             Self::Move => (true, &["migrates"]),
+            Self::Interests => (false, &["selective", "subscribers"]),
         }
     }
 }
@@ -158,6 +163,8 @@ impl EventText {
             every,
             handling,
             migrates,
+            selective,
+            subscribers,
         } = self;
         let all = [
             ("share", share.is_some()),
@@ -177,6 +184,8 @@ impl EventText {
             ("every", every.is_some()),
             ("handling", handling.is_some()),
             ("migrates", migrates.is_some()),
+            ("selective", selective.is_some()),
+            ("subscribers", subscribers.is_some()),
         ];
         all.into_iter().filter(|(_, is_there)| *is_there).map(|(key, _)| key).collect()
     }
@@ -241,6 +250,10 @@ impl EventText {
             },
             Kind::Swizzle => Happening::Swizzle { who: self.who()?, lasts: lasts? },
             Kind::Move => Happening::Move { who: self.who()?, migrates: self.migrates.unwrap_or(true) },
+            Kind::Interests => Happening::Interests {
+                selective: self.selective.map_or(0.0, Share::get),
+                subscribers: self.subscribers.map_or(1.0, Share::get),
+            },
         })
     }
 

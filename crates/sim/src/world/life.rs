@@ -1,9 +1,10 @@
 //! The lifecycle of processes: start, leave, crash, pause and churn.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_mesh::{Input, Me, Node, Time};
+use peerchannel_mesh::{Input, Interest, Me, Node, Time};
 use peerchannel_wire::{Epoch, MeshId};
 
 use super::{Event, NO_NODE, World, ns};
@@ -22,6 +23,13 @@ pub(super) const MESH: MeshId = MeshId::from_bytes([9; 32]);
 
 /// The wall clock at the start of a run, chosen so that epochs and timestamps encode to realistic sizes.
 const WALL_CLOCK_MS: u64 = 1_800_000_000_000;
+
+/// The shares of new processes that are selective, and that subscribe to the traffic.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Interests {
+    pub(super) selective: f64,
+    pub(super) subscribers: f64,
+}
 
 impl World {
     /// Creates the initial hosts and schedules their starts, the traffic, the sampling and the scripted
@@ -79,6 +87,7 @@ impl World {
             place,
             dialable,
             older,
+            subscribes: true,
             moves: 0,
             byte_time: byte_time(uplink),
             uplink_free: [0; 3],
@@ -133,8 +142,17 @@ impl World {
         self.watch.recent.arrivals += 1;
         self.watch.write(8, now, index, u64::from(life));
         self.register(index, life);
+        let mut config = self.config.clone();
+        if let Some(Interests { selective, subscribers }) = self.interests {
+            self.hosts[index as usize].subscribes = self.life_rng.chance(subscribers);
+            Arc::make_mut(&mut config).selective = self.life_rng.chance(selective);
+        }
         // The configuration was checked with the plan.
-        if let Ok(mut core) = Node::new(self.config.clone(), me, seed, Time::from_nanos(now)) {
+        if let Ok(mut core) = Node::new(config, me, seed, Time::from_nanos(now)) {
+            if self.interests.is_some() {
+                let channels = self.hosts[index as usize].subscribes.then(|| self.channel.clone());
+                core.set_interest(Time::from_nanos(now), Interest::Only(channels.into_iter().collect()));
+            }
             if let Some(certificate) = self.certificate_of(index) {
                 core.set_certificate(Time::from_nanos(now), certificate);
             }
@@ -449,7 +467,11 @@ impl Happening {
     /// crash.
     fn lasts(&self) -> Duration {
         match self {
-            Self::Crash { .. } | Self::Leave { .. } | Self::Move { .. } | Self::Expel => Duration::ZERO,
+            Self::Crash { .. }
+            | Self::Leave { .. }
+            | Self::Move { .. }
+            | Self::Expel
+            | Self::Interests { .. } => Duration::ZERO,
             Self::Join { over, .. } => *over,
             Self::RollingRestart { over, down, .. } => *over + *down,
             Self::RegionLoss { back, .. } => back.unwrap_or_default(),

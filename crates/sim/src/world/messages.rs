@@ -59,7 +59,9 @@ impl World {
 
     fn note_published(&mut self, index: u32, published: &Published, by_links: Option<u64>) {
         let host = &self.hosts[index as usize];
-        let readers = |other: &&Host| other.up && other.id != host.id && !self.is_sybil_id(&other.id);
+        let readers = |other: &&Host| {
+            other.up && other.subscribes && other.id != host.id && !self.is_sybil_id(&other.id)
+        };
         let running = self.hosts.iter().filter(readers);
         let delays = running.clone().map(|other| host.place.delay_to(&other.place, &self.plan.map));
         let message = Message {
@@ -91,6 +93,12 @@ impl World {
             return;
         }
         let host = &mut self.hosts[index as usize];
+        if !host.subscribes {
+            if let Some(number) = self.ledger.number(&delivery.payload) {
+                host.received.note_forwarded(number);
+            }
+            return;
+        }
         let number = match self.ledger.delivered(&mut host.received, delivery) {
             Ok(number) => number,
             Err(InvalidDelivery { rule, text }) => {
@@ -161,9 +169,14 @@ impl World {
         let stream = &self.ledger.streams[message.stream as usize];
         let settled = ns(self.plan.checks.settled);
         let mut readers = Readers::default();
+        let mut is_held = false;
         for (node, host) in (0u32..).zip(&self.hosts) {
             let member = host.history.online.is_some_and(|online| online + settled <= message.at);
             if host.up && !host.leaving && member && node != stream.origin && !self.is_sybil(node) {
+                is_held |= host.received.has(number);
+                if !host.subscribes {
+                    continue;
+                }
                 if host.received.has(number) {
                     readers.with += 1;
                 } else if host.received.misses(number) {
@@ -173,7 +186,7 @@ impl World {
                 }
             }
         }
-        readers.gone = readers.with == 0 && !self.hosts[stream.origin as usize].lives(stream.life);
+        readers.gone = !is_held && !self.hosts[stream.origin as usize].lives(stream.life);
         readers
     }
 }

@@ -100,6 +100,7 @@ impl World {
             }
             // Deliveries to sybils are not counted.
             Output::Deliver(_) | Output::Event(MeshEvent::Gap { .. }) if self.is_sybil(index) => {}
+            Output::Event(MeshEvent::Gap { .. }) if !self.hosts[index as usize].subscribes => {}
             Output::Deliver(delivery) => self.deliver(index, &delivery),
             // No scenario subscribes late.
             Output::History { .. } => {}

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::life::Interests;
 use super::{Event, NO_NODE, World, ns};
 use crate::outcome::Mark;
 use crate::plan::{Happening, Mood, Who};
@@ -192,6 +193,10 @@ impl World {
                 chosen.iter().for_each(|node| self.change_address(*node, *migrates));
                 (chosen.len(), None)
             }
+            &Happening::Interests { selective, subscribers } => {
+                self.interests = Some(Interests { selective, subscribers });
+                (0, None)
+            }
             Happening::Expel => {
                 let chosen = self.choose(&Who::Count(1));
                 chosen.iter().for_each(|node| self.expel(*node, mark));
@@ -317,6 +322,7 @@ impl Happening {
             Self::Swizzle { .. } => "swizzle".to_owned(),
             Self::Move { .. } => "move".to_owned(),
             Self::Expel => "expulsion".to_owned(),
+            Self::Interests { .. } => "interests".to_owned(),
         }
     }
 }
