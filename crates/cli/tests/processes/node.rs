@@ -86,8 +86,7 @@ fn node_reports_only_the_subscribed_channels() {
 fn selective_node_follows_overlapping_subscriptions_and_reports_each_message_once() {
     let place = Place::open();
     let (mut ann, _bob) = pair(&place);
-    let mut command =
-        crate::common::peerchannel(["node", "m", "--listen", "127.0.0.1:0", "--preset", "low-power"]);
+    let mut command = common::peerchannel(["node", "m", "--listen", "127.0.0.1:0", "--preset", "low-power"]);
     command.args(["--resolver", &format!("static:{}", ann.addr())]).arg(place.credential());
     let mut phone = Proc::start("phone", command);
     phone.wait_neighbors(2, SOON);
@@ -111,7 +110,7 @@ fn selective_node_follows_overlapping_subscriptions_and_reports_each_message_onc
             expected.push(payload);
         }
     }
-    crate::common::eventually("the node selects", SOON, || phone.stats()["selecting"] == 1);
+    common::eventually("the node selects", SOON, || phone.stats()["selecting"] == 1);
     publish(&mut ann, "a/x", "unselected");
     publish(&mut ann, "b", "last");
     expected.push("last".to_owned());
