@@ -12,9 +12,10 @@ use crate::root;
 const PAGE: &str = "docs/performance.md";
 
 /// Systems in the order of their columns, with their headings.
-const COLUMNS: [(&str, &str); 7] = [
+const COLUMNS: [(&str, &str); 8] = [
     ("raw", "raw quinn"),
     ("zenoh", "zenoh"),
+    ("nats", "NATS"),
     ("iroh", "iroh-gossip"),
     ("gossipsub", "gossipsub"),
     ("ours", "ours"),

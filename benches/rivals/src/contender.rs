@@ -5,6 +5,7 @@
 pub(crate) mod gossipsub;
 #[cfg(feature = "iroh")]
 pub(crate) mod iroh;
+pub(crate) mod nats;
 pub(crate) mod ours;
 pub(crate) mod raw;
 #[cfg(feature = "zenoh")]
@@ -21,8 +22,23 @@ pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 pub(crate) type Result<T> = std::result::Result<T, Failure>;
 
+/// The names of the two channels.
+const FIRST: &str = "rivals";
+const SECOND: &str = "second";
+
 /// Warm-up duration for a system with fixed routes.
 const SHORT_WARM_UP: Duration = Duration::from_millis(500);
+
+/// The channels that a node subscribes to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Interest {
+    /// The first channel, with the system's default settings.
+    First,
+    /// The first channel, with any setting that keeps other channels away.
+    OnlyFirst,
+    /// The first and the second channel.
+    Both,
+}
 
 /// A messaging system that takes part in the benchmark, together with its settings.
 pub(crate) trait Contender: Send + Sync + 'static {
@@ -47,6 +63,16 @@ pub(crate) trait Node: Send + Sync + 'static {
     /// # Errors
     /// Returns the system's own error if it rejects the message.
     fn publish(&self, body: Bytes) -> impl Future<Output = Result<()>> + Send;
+
+    /// Publishes a message in the second channel, which only nodes with [`Interest::Both`] subscribe to.
+    fn publish_second(&self, _body: Bytes) -> impl Future<Output = Result<()>> + Send {
+        std::future::ready(Err("the adapter has one channel".into()))
+    }
+
+    /// Returns the local port that carries all of the node's traffic, if there is one.
+    fn port(&self) -> Option<u16> {
+        None
+    }
 
     /// Returns the number of neighbors, for systems in which it can change after startup.
     fn neighbors(&self) -> impl Future<Output = Option<usize>> + Send {

@@ -19,6 +19,12 @@ pub(crate) enum Metric {
     WirePerPayload,
     /// Bytes on the wire for each delivery.
     WirePerDelivery,
+    /// Bytes that one node receives for each message, with IP headers.
+    BytesIn,
+    /// Bytes that one node sends for each message that it receives, with IP headers.
+    BytesOut,
+    /// Bytes that the publisher sends for each byte of payload.
+    UploadedCopies,
     /// The fraction of the expected deliveries (published messages times listeners) that occurred.
     DeliveredShare,
     /// 1 if a message still reaches all nodes after the `Blast` workload has overloaded the system, and
@@ -63,6 +69,9 @@ impl Metric {
             Self::MessagesPerBatch => "messages per batch",
             Self::WirePerPayload => "wire bytes per payload byte",
             Self::WirePerDelivery => "wire bytes per delivery",
+            Self::BytesIn => "bytes in per message",
+            Self::BytesOut => "bytes out per message",
+            Self::UploadedCopies => "copies uploaded",
             Self::DeliveredShare => "delivered share",
             Self::WorksAfterwards => "works afterwards",
             Self::DelayP50Ms => "delay p50, ms",

@@ -8,6 +8,7 @@
 mod contender;
 mod figures;
 mod measure;
+mod port_meter;
 mod report;
 mod rows;
 mod spawn;
@@ -34,7 +35,7 @@ usage: rivals [ROW...] [--all] [--quick] [--only SYSTEM,...] [--runs N] [--check
   ROW       a row's name, `lone-2`, or a prefix, `lone`; default: the rows that --list marks
   --all     every row
   --quick   shorter measurements, and one run
-  --only    these systems: raw, ours, unsigned, password, iroh, gossipsub, zenoh
+  --only    these systems: raw, ours, unsigned, password, iroh, gossipsub, zenoh, nats
   --runs    runs of each system and row (default 5)
   --check   exit with 1 if a target is missed; a lost message always does
   --json    write every run to a file

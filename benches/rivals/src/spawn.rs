@@ -4,7 +4,7 @@
 //! counter then covers only this run, and no traffic can leave the machine.
 
 use std::io::Read as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -51,6 +51,20 @@ const ENTER: &str = "ip link set lo up && ip address add 192.0.2.1/32 dev lo && 
                      ip route add default dev lo && exec \"$0\" \"$@\"";
 const UNSHARE: [&str; 3] = ["--user", "--map-root-user", "--net"];
 
+/// The environment variable that is set for a run in a network namespace of its own.
+const ISOLATED: &str = "RIVALS_ISOLATED";
+
+/// Returns whether this process is a run in a network namespace of its own.
+pub(crate) fn is_isolated() -> bool {
+    std::env::var_os(ISOLATED).is_some()
+}
+
+/// Returns the command for a program that Debian installs outside the `PATH` of ordinary users.
+pub(crate) fn system_program(name: &str) -> Command {
+    let debian = Path::new("/usr/sbin").join(name);
+    if debian.exists() { Command::new(debian) } else { Command::new(name) }
+}
+
 impl Spawner {
     pub(crate) fn new() -> Result<Self> {
         let probe = Command::new("unshare")
@@ -81,7 +95,7 @@ impl Spawner {
             return Command::new(&self.program);
         }
         let mut command = Command::new("unshare");
-        command.args(UNSHARE).args(["sh", "-c", ENTER]).arg(&self.program);
+        command.args(UNSHARE).args(["sh", "-c", ENTER]).arg(&self.program).env(ISOLATED, "1");
         command
     }
 }

@@ -1,6 +1,7 @@
 //! The systems that are compared, by name.
 
 use crate::contender::Result;
+use crate::contender::nats::Nats;
 use crate::contender::ours::Ours;
 use crate::contender::raw::{FAN_OUT, Raw};
 use crate::figures::Figures;
@@ -19,12 +20,21 @@ pub(crate) enum System {
     Iroh,
     Gossipsub,
     Zenoh,
+    Nats,
 }
 
 impl System {
     /// All systems, in table order.
-    pub(crate) const ALL: [Self; 7] =
-        [Self::Raw, Self::Ours, Self::Unsigned, Self::Password, Self::Iroh, Self::Gossipsub, Self::Zenoh];
+    pub(crate) const ALL: [Self; 8] = [
+        Self::Raw,
+        Self::Ours,
+        Self::Unsigned,
+        Self::Password,
+        Self::Iroh,
+        Self::Gossipsub,
+        Self::Zenoh,
+        Self::Nats,
+    ];
 
     pub(crate) const fn name(self) -> &'static str {
         match self {
@@ -35,6 +45,7 @@ impl System {
             Self::Iroh => "iroh",
             Self::Gossipsub => "gossipsub",
             Self::Zenoh => "zenoh",
+            Self::Nats => "nats",
         }
     }
 
@@ -46,7 +57,7 @@ impl System {
     /// Returns whether the system is compiled into this program.
     pub(crate) const fn is_built(self) -> bool {
         match self {
-            Self::Raw | Self::Ours | Self::Unsigned | Self::Password => true,
+            Self::Raw | Self::Ours | Self::Unsigned | Self::Password | Self::Nats => true,
             Self::Iroh => cfg!(feature = "iroh"),
             Self::Gossipsub => cfg!(feature = "gossipsub"),
             Self::Zenoh => cfg!(feature = "zenoh"),
@@ -61,6 +72,9 @@ impl System {
             // The other systems choose their own neighbors.
             (Workload::Fan, _) => matches!(self, Self::Raw | Self::Ours | Self::Unsigned),
             (Workload::Neighbors, _) => matches!(self, Self::Raw | Self::Ours),
+            (Workload::Member | Workload::Reader | Workload::Uplink, _) => {
+                matches!(self, Self::Ours | Self::Zenoh | Self::Nats)
+            }
             (_, system) => system.can(workload, nodes),
         }
     }
@@ -77,6 +91,8 @@ impl System {
             Self::Password => matches!(workload, Workload::Join) && nodes <= 10,
             // Each node links to every other: fifty take seconds to come up, a hundred have four times the links.
             Self::Zenoh => nodes <= 50,
+            // Its server is another process, whose CPU time and memory are not measured.
+            Self::Nats => false,
         }
     }
 
@@ -94,6 +110,7 @@ impl System {
             Self::Ours => run(Ours { complete: job.workload == Workload::Neighbors, ..OURS }, job).await,
             Self::Unsigned => run(Ours { signed: false, ..OURS }, job).await,
             Self::Password => run(Ours { password: true, ..OURS }, job).await,
+            Self::Nats => run(Nats, job).await,
             #[cfg(feature = "iroh")]
             Self::Iroh => run(crate::contender::iroh::Iroh, job).await,
             #[cfg(feature = "gossipsub")]

@@ -15,6 +15,8 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use crate::contender::Interest;
+
 /// Size in bytes of the header (*stamp*) that begins every benchmark message. This is also the minimum
 /// message size.
 pub(crate) const STAMP: usize = 24;
@@ -89,8 +91,10 @@ impl Tally {
     }
 
     /// Returns one `Ear` per node, through which that node records its deliveries.
-    pub(crate) fn ears(self: &Arc<Self>) -> Vec<Ear> {
-        (0..self.slots.len()).map(|node| Ear { tally: self.clone(), node }).collect()
+    pub(crate) fn ears(self: &Arc<Self>, interest: impl Fn(usize) -> Interest) -> Vec<Ear> {
+        (0..self.slots.len())
+            .map(|node| Ear { tally: self.clone(), node, interest: interest(node) })
+            .collect()
     }
 
     /// Begins a new phase of the benchmark run, after which earlier messages no longer count. The nodes for
@@ -147,6 +151,11 @@ impl Tally {
         self.listeners().map(|slot| slot.heard.load(Relaxed)).sum()
     }
 
+    /// Returns the number of deliveries to the listener that has the fewest.
+    pub(crate) fn least(&self) -> u64 {
+        self.listeners().map(|slot| slot.heard.load(SeqCst)).min().unwrap_or(u64::MAX)
+    }
+
     /// Returns the sum of all delivered sequence numbers. Unlike a count, the sum reveals a duplicate that
     /// masks a lost message.
     pub(crate) fn numbers(&self) -> u64 {
@@ -195,10 +204,6 @@ impl Tally {
     fn listeners(&self) -> impl Iterator<Item = &Slot> {
         self.slots.iter().filter(|slot| slot.listens.load(Relaxed))
     }
-
-    fn least(&self) -> u64 {
-        self.listeners().map(|slot| slot.heard.load(SeqCst)).min().unwrap_or(u64::MAX)
-    }
 }
 
 impl Arrival {
@@ -213,9 +218,14 @@ impl Arrival {
 pub(crate) struct Ear {
     tally: Arc<Tally>,
     node: usize,
+    interest: Interest,
 }
 
 impl Ear {
+    pub(crate) const fn interest(&self) -> Interest {
+        self.interest
+    }
+
     /// Returns the node's index, from 0.
     pub(crate) const fn node(&self) -> usize {
         self.node
@@ -309,7 +319,7 @@ mod tests {
     #[tokio::test]
     async fn tally_ignores_own_messages_and_those_of_earlier_phases() {
         let tally = Tally::new(3);
-        let ears = tally.ears();
+        let ears = tally.ears(|_| Interest::First);
         tally.begin(Note::Count, |_| true);
         let old = tally.press(0, 100).next();
         tally.begin(Note::Times, |node| node != 0);

@@ -8,6 +8,7 @@ mod kill;
 mod lone;
 mod neighbors;
 mod slow;
+mod traffic;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,7 +16,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
-use crate::contender::{Contender, Node, Result};
+use self::flood::Refill;
+use crate::contender::{Contender, Interest, Node, Result};
 use crate::figures::{Figures, Metric};
 use crate::measure::resident_kib;
 use crate::tally::{Note, Press, Tally};
@@ -28,6 +30,8 @@ pub(crate) enum Workload {
     /// One node publishes as fast as the slowest node can receive, and all other nodes are its direct
     /// neighbors.
     Fan,
+    /// One node publishes a message whenever the slowest node has received one.
+    Slide,
     /// One node publishes as fast as the system accepts.
     Blast,
     /// One node publishes at a low rate.
@@ -44,6 +48,22 @@ pub(crate) enum Workload {
     Kill,
     /// One node reads slowly while another publishes.
     Slow,
+    /// One node publishes at a low rate, and the bytes of another are counted.
+    Member,
+    /// The same, beside a busy channel that the counted node does not subscribe to.
+    Reader,
+    /// One node publishes in a channel with one subscriber, and its upload is counted.
+    Uplink,
+}
+
+impl Workload {
+    const fn interest(self, node: usize) -> Interest {
+        match (self, node) {
+            (Self::Reader, 0) | (Self::Uplink, 2..) => Interest::OnlyFirst,
+            (Self::Reader | Self::Uplink, _) => Interest::Both,
+            _ => Interest::First,
+        }
+    }
 }
 
 /// The parameters of one benchmark run.
@@ -85,7 +105,12 @@ struct Stage<N> {
 pub(crate) async fn run<C: Contender>(contender: C, job: Job) -> Result<Figures> {
     let tally = Tally::new(job.nodes);
     let (empty_kib, begun) = (resident_kib(), tally.now());
-    let nodes = contender.start(tally.ears()).await?.into_iter().map(Arc::new).collect();
+    let nodes = contender
+        .start(tally.ears(|node| job.workload.interest(node)))
+        .await?
+        .into_iter()
+        .map(Arc::new)
+        .collect();
     let stage = Stage { job, tally, nodes, empty_kib };
     if job.workload == Workload::Neighbors {
         return neighbors::run(&stage).await;
@@ -100,13 +125,17 @@ pub(crate) async fn run<C: Contender>(contender: C, job: Job) -> Result<Figures>
     }
     stage.warm_up(C::WARM_UP).await;
     match job.workload {
-        Workload::Flood | Workload::Fan => flood::run(&stage).await,
+        Workload::Flood | Workload::Fan => flood::run(&stage, Refill::Halves).await,
+        Workload::Slide => flood::run(&stage, Refill::Each).await,
         Workload::Blast => blast::run(&stage).await,
         Workload::Lone => lone::run(&stage).await,
         Workload::Chat => chat::run(&stage).await,
         Workload::Idle | Workload::Join | Workload::Neighbors => idle::run(&stage).await,
         Workload::Kill => kill::run(stage).await,
         Workload::Slow => slow::run(&stage).await,
+        Workload::Member => traffic::member(&stage).await,
+        Workload::Reader => traffic::reader(&stage).await,
+        Workload::Uplink => traffic::uplink(&stage).await,
     }
 }
 

@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use peerchannel::{Channel, Config, Incoming, Mesh};
+use peerchannel::{Channel, Config, Incoming, Mesh, Subscription};
 use tokio::task::JoinSet;
 
-use super::{Contender, Node, Result, contacts};
+use super::{Contender, FIRST, Interest, Node, Result, SECOND, contacts};
 use crate::tally::Ear;
 
 /// A password that passes the strength check.
@@ -28,7 +28,8 @@ pub(crate) struct Ours {
 pub(crate) struct Member {
     mesh: Mesh,
     channel: Channel,
-    // Owns the subscription task, which is aborted when the member is dropped.
+    port: u16,
+    // Owns the subscription tasks, which are aborted when the member is dropped.
     _listening: JoinSet<()>,
 }
 
@@ -47,6 +48,7 @@ impl Contender for Ours {
             let known: Vec<String> = known.iter().map(|n| nodes[*n].local_address().to_string()).collect();
             let mut config = Config::default();
             config.mesh.origin_auth = self.signed;
+            config.mesh.selective = ear.interest() == Interest::OnlyFirst;
             if self.complete {
                 config.mesh.full_mesh_members_max = nodes.len();
                 config.mesh.neighbors_high = nodes.len() - 1;
@@ -54,9 +56,10 @@ impl Contender for Ours {
             let join = nodes[ear.node()].join("rivals").config(config);
             let join = if self.password { join.password(PASSWORD) } else { join.open() };
             let join = join.resolver(format!("static:{}", known.join(",")));
-            joining.spawn(
-                async move { Ok::<_, peerchannel::JoinError>((ear.node(), member(join.await?, ear))) },
-            );
+            let port = nodes[ear.node()].local_address().port();
+            joining.spawn(async move {
+                Ok::<_, peerchannel::JoinError>((ear.node(), member(join.await?, port, ear)))
+            });
         }
         let mut members = Vec::new();
         while let Some(member) = joining.join_next().await {
@@ -73,6 +76,15 @@ impl Node for Member {
         Ok(())
     }
 
+    async fn publish_second(&self, body: Bytes) -> Result<()> {
+        self.mesh.channel(SECOND).publish(body).await?;
+        Ok(())
+    }
+
+    fn port(&self) -> Option<u16> {
+        Some(self.port)
+    }
+
     async fn neighbors(&self) -> Option<usize> {
         self.mesh.status().await.ok().map(|status| status.neighbors.len())
     }
@@ -82,23 +94,27 @@ impl Node for Member {
     }
 }
 
-fn member(mesh: Mesh, ear: Ear) -> Member {
-    let channel = mesh.channel("rivals");
-    let mut subscription = channel.subscribe();
+fn member(mesh: Mesh, port: u16, ear: Ear) -> Member {
+    let channel = mesh.channel(FIRST);
     let mut listening = JoinSet::new();
-    listening.spawn(async move {
-        while let Some(incoming) = subscription.next().await {
-            match incoming {
-                Incoming::Message(message) => {
-                    ear.hear(&message.payload);
-                    ear.rest(message.payload.len()).await;
-                }
-                Incoming::Gap(gap) => ear.miss(gap.count()),
-                Incoming::Lagged(missed) => ear.miss(missed),
-                // Variants that later versions may add.
-                _ => {}
+    if ear.interest() == Interest::Both {
+        listening.spawn(listen(mesh.channel(SECOND).subscribe(), ear.clone()));
+    }
+    listening.spawn(listen(channel.subscribe(), ear));
+    Member { mesh, channel, port, _listening: listening }
+}
+
+async fn listen(mut subscription: Subscription, ear: Ear) {
+    while let Some(incoming) = subscription.next().await {
+        match incoming {
+            Incoming::Message(message) => {
+                ear.hear(&message.payload);
+                ear.rest(message.payload.len()).await;
             }
+            Incoming::Gap(gap) => ear.miss(gap.count()),
+            Incoming::Lagged(missed) => ear.miss(missed),
+            // Variants that later versions may add.
+            _ => {}
         }
-    });
-    Member { mesh, channel, _listening: listening }
+    }
 }

@@ -14,10 +14,8 @@ use zenoh::pubsub::{Publisher, Subscriber};
 use zenoh::qos::CongestionControl;
 use zenoh::{Config, Session};
 
-use super::{Contender, Node, Result};
+use super::{Contender, FIRST, Interest, Node, Result, SECOND};
 use crate::tally::Ear;
-
-const KEY: &str = "rivals";
 
 /// zenoh with default settings, except that congestion blocks publishers instead of dropping messages.
 #[derive(Debug)]
@@ -27,7 +25,9 @@ pub(crate) struct Zenoh;
 #[derive(Debug)]
 pub(crate) struct Peer {
     publisher: Publisher<'static>,
-    _subscriber: Subscriber<()>,
+    _subscribers: Vec<Subscriber<()>>,
+    /// The port of the first peer, which dials nobody.
+    port: Option<u16>,
     session: Option<Session>,
 }
 
@@ -56,13 +56,18 @@ impl Contender for Zenoh {
         for (ear, port) in ears.iter().cloned().zip(free_ports(ears.len())?) {
             let address = format!("quic/127.0.0.1:{port}");
             let session = zenoh::open(config(&address, &addresses, &certificate, &key)?).await?;
-            let subscriber = session
-                .declare_subscriber(KEY)
-                .callback(move |sample| ear.hear(&sample.payload().to_bytes()))
-                .await?;
+            let keys: &[&str] = if ear.interest() == Interest::Both { &[FIRST, SECOND] } else { &[FIRST] };
+            let mut subscribers = Vec::new();
+            for key in keys {
+                let ear = ear.clone();
+                let subscriber = session.declare_subscriber(*key);
+                subscribers
+                    .push(subscriber.callback(move |sample| ear.hear(&sample.payload().to_bytes())).await?);
+            }
             let publisher =
-                session.declare_publisher(KEY).congestion_control(CongestionControl::Block).await?;
-            peers.push(Peer { publisher, _subscriber: subscriber, session: Some(session) });
+                session.declare_publisher(FIRST).congestion_control(CongestionControl::Block).await?;
+            let port = addresses.is_empty().then_some(port);
+            peers.push(Peer { publisher, _subscribers: subscribers, port, session: Some(session) });
             addresses.push(address);
         }
         Ok(peers)
@@ -72,6 +77,15 @@ impl Contender for Zenoh {
 impl Node for Peer {
     async fn publish(&self, body: Bytes) -> Result<()> {
         self.publisher.put(body).await
+    }
+
+    async fn publish_second(&self, body: Bytes) -> Result<()> {
+        let session = self.session.as_ref().ok_or("the session is closed")?;
+        session.put(SECOND, body).congestion_control(CongestionControl::Block).await
+    }
+
+    fn port(&self) -> Option<u16> {
+        self.port
     }
 }
 

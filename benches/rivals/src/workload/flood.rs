@@ -17,23 +17,40 @@ const WINDOW_MESSAGES: u64 = 256;
 /// Maximum bytes of undelivered messages. Two messages are always allowed, whatever their size.
 const WINDOW_BYTES: u64 = 1 << 20;
 
-pub(super) async fn run<N: Node>(stage: &Stage<N>) -> Result<Figures> {
+/// When the publisher replaces the messages that have been delivered.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Refill {
+    /// In a burst, once half of the window is free. This favors a system that batches.
+    Halves,
+    /// Whenever one message has been delivered: a sliding window.
+    Each,
+}
+
+pub(super) async fn run<N: Node>(stage: &Stage<N>, refill: Refill) -> Result<Figures> {
     let (job, tally) = (stage.job, &stage.tally);
-    let half = (WINDOW_MESSAGES.min(WINDOW_BYTES / job.size as u64) / 2).max(1);
+    let window = WINDOW_MESSAGES.min(WINDOW_BYTES / job.size as u64).max(2);
+    let step = match refill {
+        Refill::Halves => window / 2,
+        Refill::Each => 1,
+    };
     let batches_before = stage.nodes[0].batches().await;
     tally.begin(Note::Count, |node| node != 0);
     let mut press = tally.press(0, job.size);
     let (meter, begun) = (Meter::start(), Instant::now());
     let heard = loop {
+        let free = match refill {
+            Refill::Halves => step,
+            Refill::Each => (tally.least() + window).saturating_sub(press.made()),
+        };
         let burst = async {
-            for _ in 0..half {
+            for _ in 0..free {
                 stage.publish(0, &mut press).await?;
             }
             Ok::<_, Failure>(())
         };
         // If the system stalls, its result is what it delivered until then.
         let accepted = timeout(job.patience, burst).await.ok().transpose()?.is_some();
-        let heard = tally.wait(press.made().saturating_sub(half), job.patience).await;
+        let heard = tally.wait(press.made().saturating_sub(window - step), job.patience).await;
         if !accepted || !heard.complete {
             break heard;
         }
