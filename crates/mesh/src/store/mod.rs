@@ -2,8 +2,8 @@
 //!
 //! The store holds a ring of batches for each stream, and the latest value of each key. When the store is
 //! full, it evicts the oldest batch of the publisher that uses the most bytes (longest queue drop; Suter et
-//! al., 1998). A busy publisher therefore cannot displace the messages of quiet ones (docs/protocol.md
-//! section 4).
+//! al., 1998), but spares the most recent batches. A busy publisher therefore cannot displace the messages of a few
+//! quiet ones, and many quiet ones cannot displace those that are in flight (docs/protocol.md section 4.8).
 //!
 //! # Invariants
 //! - Accounted memory never exceeds `Config::retention_bytes`.
@@ -46,6 +46,10 @@ const ENTRY_OVERHEAD: usize = 176;
 /// values. The rest of the budget is still enough for `publish_window_bytes` of small batches.
 const VALUES_EIGHTHS: usize = 5;
 
+/// Maximum number of publishers that one eviction spares because all their batches are recent. Flow control gives no
+/// share to more than 64.
+const SPARED_MAX: usize = 64;
+
 /// Maximum number of streams listed in reply to a history request (a guess). The streams with the newest
 /// messages are chosen.
 pub(crate) const LISTED_MAX: usize = 1024;
@@ -72,7 +76,6 @@ impl Retained {
 pub(crate) struct Store {
     limit: usize,
     bytes: usize,
-    next: u64,
     kept: u64,
     // Invariant: no ring is empty.
     rings: StreamList<Ring>,
@@ -94,7 +97,6 @@ impl Store {
         Self {
             limit,
             bytes: 0,
-            next: 0,
             kept: 0,
             rings: StreamList::default(),
             fronts: BTreeMap::new(),
@@ -149,7 +151,10 @@ impl Store {
     pub(crate) fn room_for(&self, origin: NodeId) -> usize {
         let own = self.origins.get(&origin).copied().unwrap_or(0);
         let limit = self.limit - self.values.bytes();
-        limit.saturating_sub(self.bytes - own).max(limit / (self.origins.len() + 1))
+        let origins = self.origins.len();
+        // Publishers that are spared may have more than an equal share.
+        let beside_recent = (limit - self.recent_bytes()) / origins.saturating_sub(1).max(1);
+        limit.saturating_sub(self.bytes - own).max(beside_recent.min(limit / (origins + 1)))
     }
 
     /// Iterates over the origins with at least `bytes` retained.
@@ -178,8 +183,7 @@ impl Store {
         if let Some(journal) = &mut self.journal {
             journal.push(LoggedBatch { stream: stream.clone(), batch: retained.batch.clone(), stored_ms: 0 });
         }
-        let age = self.next;
-        self.next += 1;
+        let age = self.kept;
         self.kept += retained.cost() as u64;
         self.count(stream.origin, retained.cost(), 0);
         let place = self.rings.place(stream);
@@ -389,10 +393,29 @@ impl Store {
 
     fn shrink(&mut self) {
         while self.bytes() > self.limit {
-            let Some((_, origin)) = self.largest.last().copied() else { return };
+            let Some(origin) = self.origin_to_shrink() else { return };
             let Some((stream, first)) = self.oldest(origin) else { return };
             self.remove(&stream, first);
         }
+    }
+
+    /// Returns the origin with the most bytes among those that have a batch which is not recent.
+    fn origin_to_shrink(&self) -> Option<NodeId> {
+        let recent_from = self.kept.saturating_sub(self.recent_bytes() as u64);
+        let has_older =
+            |origin: &NodeId| self.fronts.range((*origin, 0)..(*origin, recent_from)).next().is_some();
+        let by_size = || self.largest.iter().rev().map(|(_, origin)| *origin);
+        by_size()
+            .take(SPARED_MAX)
+            .find(has_older)
+            .or_else(|| by_size().nth(SPARED_MAX))
+            .or_else(|| by_size().next())
+    }
+
+    /// Returns how many of the last stored bytes are recent: the three eighths that flow control lets publishers have
+    /// in flight, or less if values would leave no room for older batches.
+    fn recent_bytes(&self) -> usize {
+        (self.limit / 8 * 3).min((self.limit - self.values.bytes()) / 4 * 3)
     }
 
     /// Returns the batch of `origin` to evict next. The candidates are the first batch of each of the
@@ -532,6 +555,16 @@ mod tests {
         assert!(ring.find(&stream(1), seq(1)).is_some(), "the quiet origin keeps its message");
         assert!(ring.find(&stream(2), seq(1)).is_none());
         assert!(ring.find(&stream(2), seq(30)).is_some());
+    }
+
+    #[test]
+    fn busy_origin_keeps_its_recent_batches_beside_many_quiet_ones() {
+        let mut store = Store::new(100_000);
+        (1..=200).for_each(|origin| store.keep(&stream(origin), retained(1, &[1000])));
+        (1..=1000).for_each(|first| store.keep(&stream(0), retained(first, &[1000])));
+        let busy = store.origins[&stream(0).origin];
+        assert!((35_000..40_000).contains(&busy), "{busy} bytes");
+        assert!(store.find(&stream(0), seq(1000)).is_some() && store.origins.len() > 40);
     }
 
     #[test]

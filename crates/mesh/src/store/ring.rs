@@ -11,7 +11,7 @@ use super::deferred::Validity;
 /// A batch in a [`Ring`].
 #[derive(Debug)]
 pub(super) struct Entry {
-    /// The batch's position in the store's insertion order.
+    /// The batch's position in the store's insertion order, as the bytes that were stored before it.
     pub(super) age: u64,
     pub(super) retained: Retained,
     pub(super) validity: Validity,

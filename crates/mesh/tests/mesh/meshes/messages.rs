@@ -244,6 +244,33 @@ fn neighbor_pulls_the_messages_that_were_not_pushed_while_its_queue_was_full() {
 }
 
 #[test]
+fn retention_that_many_one_shot_publishers_have_filled_still_holds_a_publish_window() {
+    let mut config = Config::default();
+    config.max_message = 10_000;
+    config.retention_bytes = 512 << 10;
+    config.publish_window_bytes = 64 << 10;
+    config.held_alone_bytes = 64 << 10;
+    let mut world = World::full(2, &config);
+    let text = "x".repeat(8000);
+    for index in 2..82 {
+        world.add(&config, vec![0]);
+        world.start(index);
+        world.run_for(SECOND);
+        world.publish(index, &text);
+        world.with(index, |node, now| node.leave(now));
+    }
+    world.run_for(10 * SECOND);
+    world.blackhole(0, 1);
+    for _ in 0..6 {
+        world.publish(0, &text);
+    }
+    world.run_for(SECOND);
+    world.detect_dead_links();
+    world.run_for(60 * SECOND);
+    assert_eq!((world.texts(1).len(), world.gaps()), (86, 0));
+}
+
+#[test]
 fn lagging_member_reports_a_gap_for_exactly_the_evicted_messages() {
     let mut config = Config::default();
     (config.neighbors_low, config.neighbors_target, config.neighbors_high) = (1, 2, 2);
