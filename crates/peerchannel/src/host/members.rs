@@ -104,6 +104,10 @@ impl<'a> Members<'a> {
         self.read(|core, _| is_alive(core, node))
     }
 
+    pub(crate) fn is_selective(&self, node: NodeId) -> bool {
+        self.read(|core, _| is_selective(core, node))
+    }
+
     pub(crate) fn awaits_welcome(&self, node: NodeId) -> bool {
         self.read(|core, _| core.awaits_welcome(node))
     }
@@ -157,11 +161,11 @@ fn is_alive(core: &Node, node: NodeId) -> bool {
     core.member(node).is_some_and(|member| member.status == MemberStatus::Alive)
 }
 
-/// Returns whether a member is neither asleep nor known to be gone.
 fn is_selective(core: &Node, node: NodeId) -> bool {
     record_of(core, node).is_some_and(|known| known.record.is_selective())
 }
 
+/// Returns whether a member is neither asleep nor known to be gone.
 fn may_answer(member: &MemberView) -> bool {
     member.status == MemberStatus::Alive && !member.suspended
 }

@@ -25,7 +25,8 @@ pub(super) fn candidates(host: &Host, channels: &Channels, publishers: &BTreeSet
     let mut seniors = Vec::new();
     if !host.knows_archive(channels) {
         seniors = members.older_than(&custodians);
-        if asked.len() < host.config().neighbors_low {
+        // A selective neighbor retains only its own channels.
+        if asked.iter().filter(|node| !members.is_selective(**node)).count() < host.config().neighbors_low {
             asked.extend(members.older_than_neighbors());
         }
     }

@@ -82,6 +82,34 @@ async fn new_reader_gets_the_history_that_only_a_selective_member_holds() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn member_with_many_selective_neighbors_gets_the_history_of_older_members() {
+    let mut world = World::new();
+    let _first = join(&mut world, "first").config(Config::low_power()).await.unwrap();
+    let second = join(&mut world, "second").config(Config::low_power()).await.unwrap();
+    let publisher = join(&mut world, "publisher").await.unwrap();
+    sleep(SETTLED).await;
+    within(publisher.channel("home").publish("old").await.unwrap().committed()).await.unwrap();
+    publisher.leave().await;
+    // Later members are not told of a stream that ended this long ago.
+    sleep(18 * SETTLED).await;
+    let mut later: Vec<Mesh> = Vec::new();
+    for number in 0..30 {
+        let mut config = Config::default();
+        config.mesh.selective = number >= 5;
+        let known = later.last().unwrap_or(&second).local_address();
+        let join = world.join(&format!("later-{number}")).resolver(format!("static:{known}"));
+        later.push(join.config(config).await.unwrap());
+        sleep(SETTLED / 10).await;
+    }
+    sleep(6 * SETTLED).await;
+    for reader in later[5..].iter().rev() {
+        let history = reader.channel("home").subscribe().history(History::Last(10));
+        let mut past = within(history.into_future()).await.unwrap();
+        assert_eq!(next_message(&mut past).await.text(), "old");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn archive_with_the_low_power_preset_stays_a_full_member() {
     let mut world = World::new();
     let [_seed, camera, _viewer, _phone] = four(&mut world).await;

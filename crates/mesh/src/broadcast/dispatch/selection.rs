@@ -82,7 +82,8 @@ impl Broadcast {
 
     fn decide_on_standing_in(&mut self, env: &mut Env<'_>, now: Time) {
         let stood_in = self.selector.stands_in();
-        let need = Need::of(env.links, &self.backbone, now, env.cx.me.node, self.selector.may_keep);
+        let me = (env.cx.me.epoch, env.cx.me.node);
+        let need = Need::of(env.links, &self.backbone, now, me, self.selector.may_keep);
         if let Some(due) = self.selector.decide(now, need) {
             env.cx.timers.set_by(Timer::Selection, due);
         }

@@ -13,7 +13,7 @@
 //!
 //! # Invariants
 //! - A mesh without a selective member exchanges no frame of this module.
-//! - Whether a member is needed does not depend on the decisions of members with a higher id, so they converge.
+//! - Whether a member is needed does not depend on the decisions of members that joined later, so they converge.
 
 mod backbone;
 mod exchange;

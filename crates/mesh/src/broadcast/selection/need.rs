@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{Features, NodeId};
+use peerchannel_wire::{Epoch, Features, NodeId};
 
 use super::Backbone;
 use crate::links::{Link, Links};
@@ -31,17 +31,24 @@ pub(crate) enum Need {
 }
 
 impl Need {
-    /// Judges the neighbors of the node `me`. `may_keep` is set if it can become a custodian.
-    pub(crate) fn of(links: &Links, backbone: &Backbone, now: Time, me: NodeId, may_keep: bool) -> Self {
+    /// Judges the neighbors of the node `me`, which joined in the given epoch. `may_keep` is set if it can become a custodian.
+    pub(crate) fn of(
+        links: &Links,
+        backbone: &Backbone,
+        now: Time,
+        me: (Epoch, NodeId),
+        may_keep: bool,
+    ) -> Self {
         let Some(slowest) = links.flooding().map(|link| link.rtt).max() else { return Self::Offline };
         // Earlier releases expect every channel, and cannot say whether they get it elsewhere.
         if links.flooding().any(|link| !link.features.contains(Features::SELECTION)) {
             return Self::After(Duration::ZERO);
         }
         let grace = GRACE + slowest * GRACE_ROUND_TRIPS;
-        // Of two selective members that could be the second custodian, the lower id is.
+        // Of two selective members that could be the second custodian, the older one is, because it has the history.
+        let is_older = |link: &Link| link.epoch.is_some_and(|epoch| (epoch, link.peer) < me);
         let is_custodian =
-            |link: &&Link| link.status.is_custodian() && (link.selection.is_none() || link.peer < me);
+            |link: &&Link| link.status.is_custodian() && (link.selection.is_none() || is_older(link));
         let copies = |link: &Link| 1 + usize::from(backbone.has_custodian_behind(link));
         if may_keep && links.flooding().filter(is_custodian).map(copies).sum::<usize>() < CUSTODIANS_MIN {
             return Self::After(grace);

@@ -68,6 +68,23 @@ fn chain_of_selective_members_carries_every_channel() {
     assert_eq!(numbers(&world, reader), Vec::from_iter(0..100));
 }
 
+/// It has the history, which a younger member would lack.
+#[test]
+fn oldest_member_stays_the_second_custodian_when_younger_ones_join() {
+    let mut world = World::new(0, &Config::default());
+    join(&mut world, &Config::default(), &[], &[]);
+    for _ in 1..5 {
+        world.add(&selective(), vec![0]);
+    }
+    for (epoch, index) in (0..).zip((1..5).rev()) {
+        world.members[index].epoch = epoch;
+        world.start(index);
+        world.subscribe_only(index, &[]);
+        world.run_for(10 * SECOND);
+    }
+    assert_eq!(Vec::from_iter((1..5).filter(|index| !is_selecting(&world, *index))), [4]);
+}
+
 #[test]
 fn lone_member_takes_custody_before_a_one_shot_publisher_gives_up() {
     let mut world = World::new(0, &Config::default());
