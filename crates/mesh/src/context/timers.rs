@@ -106,6 +106,8 @@ pub(crate) enum Timer {
     Pacing,
     /// Decides whether a selective node stands in, and sends the frames about selections that a rate limit delayed.
     Selection,
+    /// Checks that all neighbors have acknowledged the batches that this node sent to each of them itself.
+    Reminders,
 }
 
 /// Sentinel for a timer that is not set.
@@ -182,6 +184,7 @@ impl Timer {
             Self::GossipFlush(link) => return Slot::Link(*link, 4),
             Self::Sign(_)
             | Self::Selection
+            | Self::Reminders
             | Self::Repair(_)
             | Self::Suspect(_)
             | Self::Probe(..)

@@ -23,10 +23,10 @@ const STEPS: usize = 400;
 
 /// The pinned runs, each as (seed, number of nodes, expected transcript hash).
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0x02b323ec5cb5e775),
-    (2, 14, 0x2ebf461f46cac527),
-    (3, 20, 0xa3902a92f20ebb19),
-    (4, 32, 0x52be8bf4f95fa198),
+    (1, 5, 0x4835aeac9756c489),
+    (2, 14, 0xb7131cb8f6d64cff),
+    (3, 20, 0xac02b82b308fadb8),
+    (4, 32, 0x02a0b0123381670c),
 ];
 
 #[test]

@@ -67,6 +67,7 @@ impl Broadcast {
     }
 
     pub(crate) fn on_ihave(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, ranges: &[StreamRange]) {
+        self.tree.on_reminder(env, &self.streams, now, from, ranges);
         self.recovery.on_ihave(env, &mut recovery_parts!(self), now, from, ranges);
     }
 

@@ -31,6 +31,10 @@ impl Broadcast {
         self.tree.flush_ihave(env, &self.streams, id);
     }
 
+    pub(crate) fn send_reminders(&mut self, env: &mut Env<'_>, now: Time) {
+        self.tree.send_reminders(env, &self.streams, now);
+    }
+
     pub(crate) fn serve(&mut self, env: &mut Env<'_>, now: Time, to: LinkId) {
         self.recovery.serve(env, &mut recovery_parts!(self), now, to);
     }

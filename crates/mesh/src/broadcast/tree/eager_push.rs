@@ -51,7 +51,11 @@ impl Plumtree {
         }
         // So far, only this node has a batch that it has just published.
         let is_first = flood.hops == 0 && flood.stream.origin == env.cx.me.node;
-        if flood.route == Route::OwnTree || fallback || is_first {
+        let is_direct = self.is_direct(env, now, flood);
+        if is_first && is_direct {
+            self.expect_acks(env, now, flood);
+        }
+        if (flood.route == Route::OwnTree && !is_direct) || fallback || is_first {
             self.lazy_push(env, streams, now, flood, lazy, fallback);
         }
         has_eager
@@ -85,7 +89,7 @@ impl Plumtree {
         for id in &eager {
             self.queue_ihave(env, now, *id, std::slice::from_ref(&messages));
         }
-        if flood.route == Route::OwnTree {
+        if flood.route == Route::OwnTree && !self.is_direct(env, now, flood) {
             self.lazy_push(env, streams, now, flood, lazy, false);
         }
         !eager.is_empty()

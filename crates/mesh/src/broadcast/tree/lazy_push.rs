@@ -27,7 +27,7 @@ const ANNOUNCE_MIN: Duration = Duration::from_millis(5);
 const LAZY_DELAY: Duration = Duration::from_millis(100);
 
 /// Number of neighbors outside a batch's broadcast tree (lazy peers) to which this node announces the batch.
-const LAZY_FANOUT: usize = 2;
+pub(super) const LAZY_FANOUT: usize = 2;
 
 /// Maximum number of streams in a link's pending announcement. The neighbor learns of messages in further
 /// streams from digests.
@@ -44,8 +44,12 @@ impl Announcements {
         self.ranges.len()
     }
 
+    pub(super) fn into_ranges(self) -> impl Iterator<Item = StreamRange> {
+        self.ranges.into_iter().filter_map(|(stream, (first, last))| StreamRange::new(stream, first, last))
+    }
+
     /// Adds a range of messages that this node did not push to the neighbor.
-    fn add(&mut self, stream: &StreamId, first: Sequence, last: Sequence) {
+    pub(super) fn add(&mut self, stream: &StreamId, first: Sequence, last: Sequence) {
         if let Some(range) = self.ranges.get_mut(stream) {
             if first <= range.1.next() && range.0 <= last.next() {
                 *range = (range.0.min(first), range.1.max(last));
@@ -138,17 +142,14 @@ impl Plumtree {
         if !link.carries_floods() {
             return;
         }
-        let announced = std::mem::take(&mut self.peers.of_mut(link).announce.ranges);
+        let announced = std::mem::take(&mut self.peers.of_mut(link).announce);
         let has = |stream: &StreamId, last: Sequence| {
             stream.origin == env.cx.me.node
                 && stream.epoch == env.cx.me.epoch
                 && streams.local().acked_by(id, &stream.channel) >= last
         };
-        let ranges: Vec<StreamRange> = announced
-            .into_iter()
-            .filter(|(stream, (_, last))| !has(stream, *last))
-            .filter_map(|(stream, (first, last))| StreamRange::new(stream, first, last))
-            .collect();
+        let ranges: Vec<StreamRange> =
+            announced.into_ranges().filter(|range| !has(range.stream(), range.last())).collect();
         if !ranges.is_empty() {
             env.cx.send_control(id, ControlFrame::Announce(ranges));
         }

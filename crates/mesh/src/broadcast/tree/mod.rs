@@ -10,6 +10,7 @@ mod graft;
 mod interest;
 mod lazy_push;
 mod probe;
+mod reminders;
 mod route;
 mod state;
 
@@ -22,6 +23,7 @@ pub(crate) use self::graft::{Grafted, Grafts, send_graft};
 pub use self::interest::Interest;
 pub(crate) use self::interest::unsuppress;
 use self::lazy_push::{ANNOUNCE_MAX, Announcements};
+use self::reminders::Unchecked;
 use self::route::PublishRate;
 use self::state::{TREES_MAX, Trees};
 use crate::context::{Depth, TokenBucket, check_bound};
@@ -38,6 +40,7 @@ pub(crate) struct Plumtree {
     patterns: Vec<ChannelPattern>,
     /// Whether this node is a leaf of all other publishers' trees, because it does not receive every channel.
     is_leaf: bool,
+    unchecked: Unchecked,
     peers: PerLink<Neighbor>,
 }
 

@@ -27,6 +27,12 @@ use crate::time::Time;
 /// message were still in flight, that node could miss it or receive it twice.
 const RENEW_DELAY: Duration = Duration::from_secs(1);
 
+/// Time by which a publisher's probe may arrive after a relayed copy, and still make the publisher this node's
+/// parent (a guess).
+///
+/// On a LAN, scheduling decides which copy is first. A relayed batch is verified twice, and a direct one need not be.
+const DIRECT_BONUS: Duration = Duration::from_millis(2);
+
 /// Time after which an unused broadcast tree expires. The next message for an expired tree is flooded on
 /// every link, as it would be before the tree was first built.
 const TREE_LIFETIME: Duration = Duration::from_secs(3600);
@@ -153,7 +159,17 @@ impl Plumtree {
                     grafts.push(probe.tree);
                     onward.push(TreeProbe { distance_us, limb, ..probe });
                 }
-                ProbeOutcome::Copy => state.record_path(from, &probe, distance_us),
+                ProbeOutcome::Copy => {
+                    state.record_path(from, &probe, distance_us);
+                    let is_close_second = now.since(state.heard) <= DIRECT_BONUS;
+                    if probe.tree == Tree::Own(peer) && is_close_second && state.parent != Some(from) {
+                        let before = state.parent.replace(from);
+                        if let Some(before) = before.filter(|_| !state.busy) {
+                            left.entry(before).or_default().push(probe.tree);
+                        }
+                        grafts.push(probe.tree);
+                    }
+                }
                 ProbeOutcome::Worse => answers.extend(state.probe(probe.tree)),
                 ProbeOutcome::Old => {}
             }

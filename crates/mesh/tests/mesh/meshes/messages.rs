@@ -695,6 +695,32 @@ fn dead_link_in_small_mesh_delays_messages_briefly() {
     }
 }
 
+#[test]
+fn members_of_a_small_mesh_do_not_announce_what_all_have_acknowledged() {
+    let mut world = World::full(6, &Config::default());
+    world.run_for(30 * SECOND);
+    let before = world.bytes_to[&5];
+    for text in numbers(0..100) {
+        world.publish(0, &text);
+        world.run_for(100 * MILLISECOND);
+    }
+    // The message with its signature, and a share of the digests.
+    let bytes = (world.bytes_to[&5] - before) / 100;
+    assert!(bytes < 120, "{bytes} bytes for each message");
+}
+
+#[test]
+fn last_message_before_a_link_closes_is_repaired_without_waiting_for_a_digest() {
+    let mut world = World::full(6, &Config::default());
+    world.run_for(30 * SECOND);
+    world.blackhole(0, 5);
+    world.cut.extend([(0, 5), (5, 0)]);
+    world.publish(0, "last");
+    world.detect_dead_links();
+    world.run_for(400 * MILLISECOND);
+    assert_eq!(world.texts(5), ["last"]);
+}
+
 mod full {
     use super::*;
 

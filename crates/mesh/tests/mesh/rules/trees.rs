@@ -104,6 +104,44 @@ fn neighbor_whose_copy_of_a_tree_probe_arrives_earliest_becomes_the_parent() {
 }
 
 #[test]
+fn publisher_becomes_the_parent_if_its_probe_is_a_close_second() {
+    for (delay_ms, expected) in [(2, vec![2, 1]), (3, vec![2])] {
+        let mut stage = stage(4);
+        let own = TreeProbe { tree: Tree::Own(id(1)), root: id(1), round: 1, distance_us: 0, limb: 0 };
+        send_probe(&mut stage, 2, TreeProbe { distance_us: 100, limb: 7, ..own });
+        stage.run_for(Duration::from_millis(delay_ms));
+        send_probe(&mut stage, 1, own);
+        let frames = sent(&mut stage, |frame| match frame {
+            ControlFrame::Graft(_) => Some(true),
+            ControlFrame::Cut(_) => Some(false),
+            _ => None,
+        });
+        let grafted: Vec<u16> = frames.iter().filter(|(_, is_graft)| *is_graft).map(|(to, _)| *to).collect();
+        assert_eq!(frames.contains(&(2, false)), expected.len() == 2, "the first parent is cut");
+        assert_eq!(grafted, expected);
+    }
+}
+
+#[test]
+fn message_is_announced_only_if_its_publisher_relies_on_relays() {
+    for (is_probed, expected) in [(false, 0), (true, 2)] {
+        let mut stage = stage(4);
+        if is_probed {
+            let own = TreeProbe { tree: Tree::Own(id(1)), root: id(1), round: 1, distance_us: 0, limb: 0 };
+            send_probe(&mut stage, 1, own);
+        }
+        // New neighbors would be pushed to.
+        stage.run_for(11 * SECOND);
+        let DataFrame::Flood(relayed) = flood(1, 1, Route::OwnTree) else { unreachable!() };
+        let link = stage.link(1);
+        stage.input(Input::Data { link, frame: DataFrame::Flood(Flood { hops: 0, ..relayed }) });
+        stage.run_for(SECOND / 5);
+        let announced = sent(&mut stage, |frame| matches!(frame, ControlFrame::Announce(_)).then_some(()));
+        assert_eq!(announced.len(), expected);
+    }
+}
+
+#[test]
 fn tree_messages_go_only_to_grafted_neighbors() {
     let mut stage = stage(4);
     send_probe(&mut stage, 1, probe(1, 5000, 7));
