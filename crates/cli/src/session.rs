@@ -79,8 +79,8 @@ pub(crate) async fn join(
     join_as(Role::Custodian, mesh, options, settings, stop).await
 }
 
-/// Joins as a short-lived member (`Role::Transient`). Ignores any configured message store, which belongs to
-/// another command.
+/// Joins as a short-lived, selective member (`Role::Transient`). Ignores any configured message store, which
+/// belongs to another command.
 pub(crate) async fn visit(
     mesh: Option<&str>,
     options: MeshOptions,
@@ -98,7 +98,8 @@ pub(crate) async fn visit(
             "--outbox is for commands that publish, such as `publish`, `node` and `chat`",
         ));
     }
-    let options = without_store(settings.complete_transient(options));
+    let mut options = without_store(settings.complete_transient(options));
+    select_channels(&mut options);
     join_with(Role::Transient, mesh, options, settings, stop, identity).await
 }
 

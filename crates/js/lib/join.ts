@@ -28,6 +28,8 @@ export interface JoinOptions extends Abortable {
   name?: string;
   /** Whether this node's subscriptions yield its own messages. Default: no. */
   echo?: boolean;
+  /** Whether the node receives only the channels that it subscribes to. Default: yes. */
+  selective?: boolean;
   /**
    * Where the node keeps its key and cursors. Only one node at a time may use it. Default: IndexedDB in a
    * browser, and memory in Node.js.
@@ -59,7 +61,7 @@ export async function joinOn(
 ): Promise<Mesh> {
   checkArguments(mesh, options);
   const { signal, log = "warn", password, ticket, queueBytes, queueItems } = options;
-  const { name = "", allowWeakPassword = false, open = false, echo = false } = options;
+  const { name = "", allowWeakPassword = false, open = false, echo = false, selective = true } = options;
   const bridge = new Bridge(platform.startThread, { wasmUrl: platform.wasmUrl, log });
   let storage: NodeStorage | undefined;
   try {
@@ -68,6 +70,7 @@ export async function joinOn(
     storage ??= borrowed(options.storage ?? new Map());
     const join = {
       ...{ mesh, name, password, allowWeakPassword, open, ticket, echo, queueBytes, queueItems },
+      selective,
       seed: identitySeed(storage),
       member: storedCredential(storage),
       resolvers: [options.resolver ?? [], rememberedUrls(storage)].flat(),
@@ -108,6 +111,7 @@ function checkArguments(mesh: string, options: JoinOptions): void {
     resolver: [(value) => [value].flat().every(TEXT[0]), "a string or an array of strings"],
     name: TEXT,
     echo: FLAG,
+    selective: FLAG,
     storage: [isStorage, "an object with get and set, such as a Map"],
     queueBytes: integerFrom(1),
     queueItems: integerFrom(1),

@@ -47,6 +47,7 @@ interface JoinCommand {
   member?: string;
   resolvers: string[];
   echo: boolean;
+  selective: boolean;
   queueBytes?: number;
   queueItems?: number;
 }

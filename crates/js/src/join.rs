@@ -26,6 +26,7 @@ pub(crate) struct Options {
     member: Option<String>,
     resolvers: Vec<String>,
     echo: bool,
+    selective: bool,
     queue_bytes: Option<usize>,
     queue_items: Option<usize>,
 }
@@ -34,6 +35,7 @@ impl Options {
     pub(crate) async fn join(self) -> Result<Value, Failure> {
         let mut config = Config::default();
         config.mesh.intermittent = true;
+        config.mesh.selective = self.selective;
         config.subscription_bytes = self.queue_bytes.unwrap_or(config.subscription_bytes);
         config.subscription_items = self.queue_items.unwrap_or(config.subscription_items);
         let member = self.member()?;

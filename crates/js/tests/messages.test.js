@@ -137,6 +137,18 @@ h.test("a cursor is exact in the middle of a batch", async (t) => {
   assert.deepEqual(parts, [h.numbered("", 7), h.numbered("", 43, 7)]);
 });
 
+h.test("a page receives other channels only if it is not selective", async (t) => {
+  for (const selective of [undefined, false]) {
+    const { native, page } = await pair(t, { selective });
+    await h.subscribe(page, "chat", { history: 1 });
+    await native.publish("video", Array(20).fill("x".repeat(10_000)));
+    await native.publish("chat", ["for you"]);
+    assert.deepEqual(await h.read(page, "chat", 1), ["for you"]);
+    const { bytesIn } = await page.evaluate(() => mesh.stats());
+    assert.equal(bytesIn > 100_000, selective === false, `${bytesIn} bytes`);
+  }
+});
+
 h.test("requests go both ways, and between pages", async (t) => {
   const { native, page: ann, another } = await pair(t);
   await ann.evaluate(async () => {
