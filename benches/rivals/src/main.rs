@@ -20,6 +20,7 @@ mod workload;
 use std::process::ExitCode;
 
 use contender::Result;
+use port_meter::PortMeter;
 use report::Report;
 use rows::{Pace, ROWS, Row};
 use spawn::{Outcome, Spawner};
@@ -139,9 +140,18 @@ fn compare(options: &Options) -> Result<ExitCode> {
     if !spawner.isolated {
         eprintln!("no network namespace: the bytes of other programs on loopback are counted, too");
     }
+    let can_count = spawner.isolated && PortMeter::is_installed();
+    let (rows, skipped): (Vec<_>, Vec<_>) = ROWS
+        .iter()
+        .enumerate()
+        .filter(|(_, row)| is_named(row))
+        .partition(|(_, row)| can_count || !row.workload.counts_a_port());
+    for (_, row) in skipped {
+        eprintln!("{} is skipped: it needs a network namespace and nftables", row.name);
+    }
     let mut report = Report::default();
     for run in 1..=options.runs.unwrap_or(runs) {
-        for (at, row) in ROWS.iter().enumerate().filter(|(_, row)| is_named(row)) {
+        for &(at, row) in &rows {
             for system in systems.iter().filter(|system| system.takes_part(row.workload, row.nodes)) {
                 eprintln!("run {run}: {} {}", row.name, system.name());
                 report.add(at, *system, spawner.run(row, *system, pace));

@@ -17,6 +17,10 @@ pub(crate) struct Traffic {
 }
 
 impl PortMeter {
+    pub(crate) fn is_installed() -> bool {
+        system_program("nft").arg("--version").output().is_ok()
+    }
+
     /// Begins to count. Fails outside the run's own network namespace, so that it never changes a host's firewall.
     pub(crate) fn start(port: u16) -> Result<Self> {
         if !is_isolated() {

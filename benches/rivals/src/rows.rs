@@ -115,7 +115,7 @@ pub(crate) const ROWS: &[Row] = &[
         Workload::Uplink,
         10,
         65_536,
-        &[signed(UploadedCopies, AtMost(2.1, Reference::One))],
+        &[signed(UploadedCopies, AtMost(1.1, Reference::One))],
     )),
     default(row("chat-50", Workload::Chat, 50, 200, &[CHAT])),
     row("join-10", Workload::Join, 10, 64, &[]),

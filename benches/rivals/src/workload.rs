@@ -57,6 +57,11 @@ pub(crate) enum Workload {
 }
 
 impl Workload {
+    /// Returns whether the workload counts the bytes of one node.
+    pub(crate) const fn counts_a_port(self) -> bool {
+        matches!(self, Self::Member | Self::Reader | Self::Uplink)
+    }
+
     const fn interest(self, node: usize) -> Interest {
         match (self, node) {
             (Self::Reader, 0) | (Self::Uplink, 2..) => Interest::OnlyFirst,
