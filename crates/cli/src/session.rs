@@ -79,9 +79,27 @@ pub(crate) async fn join(
     join_as(Role::Custodian, mesh, options, settings, stop).await
 }
 
-/// Joins as a short-lived, selective member (`Role::Transient`). Ignores any configured message store, which
-/// belongs to another command.
+/// The channels that a visitor receives, unless the user's tuning says otherwise.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Traffic {
+    Subscribed,
+    /// For a command that reports on the mesh's traffic.
+    All,
+}
+
+/// Joins as a short-lived member (`Role::Transient`) that receives only its subscriptions.
 pub(crate) async fn visit(
+    mesh: Option<&str>,
+    options: MeshOptions,
+    settings: &Settings,
+    stop: &mut Stop,
+) -> Result<Option<Mesh>, Failure> {
+    visit_with(Traffic::Subscribed, mesh, options, settings, stop).await
+}
+
+/// Joins as a short-lived member. Ignores any configured message store, which belongs to another command.
+pub(crate) async fn visit_with(
+    traffic: Traffic,
     mesh: Option<&str>,
     options: MeshOptions,
     settings: &Settings,
@@ -99,7 +117,9 @@ pub(crate) async fn visit(
         ));
     }
     let mut options = without_store(settings.complete_transient(options));
-    select_channels(&mut options);
+    if traffic == Traffic::Subscribed {
+        select_channels(&mut options);
+    }
     join_with(Role::Transient, mesh, options, settings, stop, identity).await
 }
 

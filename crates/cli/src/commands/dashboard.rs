@@ -24,7 +24,10 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) async fn run(args: DashboardArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let dashboard = bind(&args.page).await?;
     let options = MeshOptions { echo: Some(true), default_name: Some(NAME), ..args.options };
-    let Some(mesh) = session::visit(args.mesh.as_deref(), options, settings, &mut stop).await? else {
+    let Some(mesh) =
+        session::visit_with(session::Traffic::All, args.mesh.as_deref(), options, settings, &mut stop)
+            .await?
+    else {
         return Ok(());
     };
     session::require(&mesh, |rights| rights.check(Right::Diagnostics)).await?;

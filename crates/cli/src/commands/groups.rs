@@ -12,7 +12,7 @@ use crate::group_action::{Answer, GroupAction};
 use crate::json::GroupLine;
 use crate::output::{say, tell};
 use crate::printable::printable;
-use crate::session;
+use crate::session::{self, Traffic};
 use crate::signals::Stop;
 
 const COLUMNS: [&str; 9] =
@@ -26,7 +26,9 @@ const PREVIEW_CHARS: usize = 48;
 pub(super) async fn run(args: GroupsArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let json = args.look.json;
     let interrupted = || Failure::runtime("interrupted before the groups were read");
-    let mesh = join_briefly(args.look, None, settings, &mut stop).await?.ok_or_else(interrupted)?;
+    let mesh = join_briefly(Traffic::Subscribed, args.look, None, settings, &mut stop)
+        .await?
+        .ok_or_else(interrupted)?;
     let work = async {
         match args.watch {
             Some(pause) => watch(&mesh, args.backlog_max, json, pause).await,
@@ -81,7 +83,8 @@ pub(super) async fn manage(args: GroupArgs, settings: &Settings, mut stop: Stop)
     request.check(|field| format!("--{}", field.trim_end_matches('s'))).map_err(Failure::usage)?;
     let json = look.json;
     let interrupted = || Failure::runtime("interrupted: a change may still take effect");
-    let mesh = join_briefly(look, None, settings, &mut stop).await?.ok_or_else(interrupted)?;
+    let mesh =
+        join_briefly(Traffic::Subscribed, look, None, settings, &mut stop).await?.ok_or_else(interrupted)?;
     let answer = tokio::select! {
         answer = request.run(&mesh) => answer.map_err(failure),
         () = stop.requested() => Err(interrupted()),

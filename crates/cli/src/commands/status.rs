@@ -14,7 +14,7 @@ use crate::failure::Failure;
 use crate::json::{Line, status_word};
 use crate::output::say;
 use crate::printable::printable;
-use crate::session;
+use crate::session::{self, Traffic};
 use crate::signals::Stop;
 use crate::watch::watch_quietly;
 
@@ -90,7 +90,9 @@ const fn rank(status: MemberStatus) -> u8 {
 pub(super) async fn status(args: StatusArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let StatusArgs { look: args, watch } = args;
     let json = args.json;
-    let Some(mesh) = join_briefly(args, None, settings, &mut stop).await? else { return Ok(()) };
+    let Some(mesh) = join_briefly(Traffic::All, args, None, settings, &mut stop).await? else {
+        return Ok(());
+    };
     let result = loop {
         let printed = match (mesh.status().await, mesh.stats().await) {
             (Ok(status), Ok(stats)) if json => say(&status_json(&status, &stats)),
@@ -112,12 +114,14 @@ pub(super) async fn status(args: StatusArgs, settings: &Settings, mut stop: Stop
 
 /// Joins, and waits for a link and the initial membership. Returns `None` if a signal interrupts.
 pub(super) async fn join_briefly(
+    traffic: Traffic,
     args: LookArgs,
     needed: Option<Right>,
     settings: &Settings,
     stop: &mut Stop,
 ) -> Result<Option<Mesh>, Failure> {
-    let Some(mesh) = session::visit(args.mesh.as_deref(), args.options, settings, stop).await? else {
+    let Some(mesh) = session::visit_with(traffic, args.mesh.as_deref(), args.options, settings, stop).await?
+    else {
         return Ok(None);
     };
     session::require(&mesh, |rights| needed.clone().map_or(Ok(()), |right| rights.check(right))).await?;

@@ -8,14 +8,16 @@ use crate::args::{LookArgs, MeshOptions, Settings, TopologyArgs};
 use crate::failure::Failure;
 use crate::output::say;
 use crate::printable::printable;
-use crate::session;
+use crate::session::{self, Traffic};
 use crate::signals::Stop;
 
 pub(super) async fn run(args: TopologyArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let TopologyArgs { mesh, timeout, dot, json, options } = args;
     let args =
         LookArgs { mesh, timeout, json, options: MeshOptions { default_name: Some("topology"), ..options } };
-    let Some(mesh) = join_briefly(args, Some(Right::Diagnostics), settings, &mut stop).await? else {
+    let Some(mesh) =
+        join_briefly(Traffic::Subscribed, args, Some(Right::Diagnostics), settings, &mut stop).await?
+    else {
         return Err(Failure::Interrupted);
     };
     let topology = tokio::select! {
