@@ -6,6 +6,7 @@ use std::time::Duration;
 use peerchannel_wire::{DisconnectReason, LinkPurpose};
 
 use super::Node;
+use crate::broadcast::broadcast_env;
 use crate::context::{Handoff, Leaving, Timer, Timers};
 use crate::input::LinkId;
 use crate::links::{Link, LinkState};
@@ -86,6 +87,7 @@ impl Node {
     }
 
     fn disconnect_all(&mut self, now: Time) {
+        self.broadcast.flush_reminders(&mut broadcast_env!(self));
         self.cx.leaving = Leaving::Closing;
         self.publish.report_failed_handoff(&mut publish_env!(self));
         self.cx.timers.set(Timer::Leave, now + self.cx.config.leave_timeout);

@@ -89,7 +89,7 @@ impl Node {
                 Timer::Introduce(node) => self.direct.on_head_start_over(&mut direct_env!(self), now, node),
                 Timer::Custody => self.publish.after_acknowledgement(&mut publish_env!(self), now),
                 Timer::Selection => self.broadcast.update_selection(&mut broadcast_env!(self), now),
-                Timer::Reminders => self.broadcast.send_reminders(&mut broadcast_env!(self), now),
+                Timer::Reminders => self.broadcast.check_acks(&mut broadcast_env!(self), now),
                 Timer::Timelines(link) => {
                     self.broadcast.flush_timelines(&mut broadcast_env!(self), now, link);
                 }

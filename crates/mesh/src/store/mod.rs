@@ -401,15 +401,14 @@ impl Store {
 
     /// Returns the origin with the most bytes among those that have a batch which is not recent.
     fn origin_to_shrink(&self) -> Option<NodeId> {
-        let recent_from = self.kept.saturating_sub(self.recent_bytes() as u64);
-        let has_older =
-            |origin: &NodeId| self.fronts.range((*origin, 0)..(*origin, recent_from)).next().is_some();
-        let by_size = || self.largest.iter().rev().map(|(_, origin)| *origin);
-        by_size()
-            .take(SPARED_MAX)
-            .find(has_older)
-            .or_else(|| by_size().nth(SPARED_MAX))
-            .or_else(|| by_size().next())
+        let recent = self.recent_bytes();
+        let recent_from = self.kept.saturating_sub(recent as u64);
+        let has_older = |(bytes, origin): &&(usize, NodeId)| {
+            *bytes > recent || self.fronts.range((*origin, 0)..(*origin, recent_from)).next().is_some()
+        };
+        let by_size = || self.largest.iter().rev();
+        let chosen = by_size().take(SPARED_MAX).find(has_older).or_else(|| by_size().nth(SPARED_MAX));
+        chosen.or(self.largest.last()).map(|(_, origin)| *origin)
     }
 
     /// Returns how many of the last stored bytes are recent: the three eighths that flow control lets publishers have

@@ -23,10 +23,10 @@ const STEPS: usize = 400;
 
 /// The pinned runs, each as (seed, number of nodes, expected transcript hash).
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0x4835aeac9756c489),
-    (2, 14, 0xb7131cb8f6d64cff),
-    (3, 20, 0xac02b82b308fadb8),
-    (4, 32, 0x02a0b0123381670c),
+    (1, 5, 0xf443675017113ca7),
+    (2, 14, 0x288794d63e7d6272),
+    (3, 20, 0x42994b05298200ed),
+    (4, 32, 0xbfa4d74918d325f9),
 ];
 
 #[test]

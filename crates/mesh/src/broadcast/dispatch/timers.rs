@@ -31,8 +31,12 @@ impl Broadcast {
         self.tree.flush_ihave(env, &self.streams, id);
     }
 
-    pub(crate) fn send_reminders(&mut self, env: &mut Env<'_>, now: Time) {
-        self.tree.send_reminders(env, &self.streams, now);
+    pub(crate) fn check_acks(&mut self, env: &mut Env<'_>, now: Time) {
+        self.tree.check_acks(env, &self.streams, now);
+    }
+
+    pub(crate) fn flush_reminders(&mut self, env: &mut Env<'_>) {
+        self.tree.flush_reminders(env, &self.streams);
     }
 
     pub(crate) fn serve(&mut self, env: &mut Env<'_>, now: Time, to: LinkId) {

@@ -57,6 +57,8 @@ struct Neighbor {
     idle_probes: TokenBucket,
     /// The rate limit on the neighbor's grafts.
     grafts: TokenBucket,
+    /// The rate limit on the neighbor's reminders.
+    reminders: TokenBucket,
 }
 
 impl Plumtree {

@@ -161,7 +161,8 @@ impl Plumtree {
                 }
                 ProbeOutcome::Copy => {
                     state.record_path(from, &probe, distance_us);
-                    let is_close_second = now.since(state.heard) <= DIRECT_BONUS;
+                    let is_close_second =
+                        now.since(state.heard) <= DIRECT_BONUS && !has_backlog(streams, probe.tree);
                     if probe.tree == Tree::Own(peer) && is_close_second && state.parent != Some(from) {
                         let before = state.parent.replace(from);
                         if let Some(before) = before.filter(|_| !state.busy) {

@@ -721,6 +721,30 @@ fn last_message_before_a_link_closes_is_repaired_without_waiting_for_a_digest() 
     assert_eq!(world.texts(5), ["last"]);
 }
 
+#[test]
+fn dead_link_delays_a_message_briefly_if_its_publisher_leaves_at_once() {
+    let mut world = World::full(6, &Config::default());
+    world.run_for(30 * SECOND);
+    world.blackhole(0, 5);
+    world.publish(0, "last");
+    world.with(0, |node, now| node.leave(now));
+    world.run_for(400 * MILLISECOND);
+    assert_eq!(world.texts(5), ["last"]);
+}
+
+#[test]
+fn dead_link_delays_a_message_briefly_if_all_acknowledgements_are_late() {
+    let mut world = World::full(6, &Config::default());
+    world.run_for(30 * SECOND);
+    world.blackhole(0, 5);
+    (1..5).for_each(|index| world.stop(index));
+    world.publish(0, "late");
+    world.run_for(SECOND / 4);
+    (1..5).for_each(|index| world.cont(index));
+    world.run_for(400 * MILLISECOND);
+    assert_eq!(world.texts(5), ["late"]);
+}
+
 mod full {
     use super::*;
 
