@@ -61,7 +61,13 @@ export async function joinOn(
 ): Promise<Mesh> {
   checkArguments(mesh, options);
   const { signal, log = "warn", password, ticket, queueBytes, queueItems } = options;
-  const { name = "", allowWeakPassword = false, open = false, echo = false, selective = true } = options;
+  const {
+    name = "",
+    allowWeakPassword = false,
+    open = false,
+    echo = false,
+    selective = true,
+  } = options;
   const bridge = new Bridge(platform.startThread, { wasmUrl: platform.wasmUrl, log });
   let storage: NodeStorage | undefined;
   try {
