@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_mesh::{Config, Input, LinkLoss};
 use peerchannel_wire::{
-    ChannelName, ControlFrame, DataFrame, Epoch, Features, Flood, NodeId, Route, Sequence, StreamId, Tree,
-    TreeProbe, UnsignedBatch,
+    ChannelName, ControlFrame, DataFrame, Epoch, Features, Flood, NodeId, Route, Sequence, StreamId,
+    StreamRange, Tree, TreeProbe, UnsignedBatch,
 };
 
 use crate::stage::{Action, ME, SECOND, Stage, id};
@@ -48,6 +48,15 @@ fn flood(origin: u16, sequence: u64, route: Route) -> DataFrame {
     let (origin, epoch) = (id(origin), Epoch::new(1).unwrap());
     let stream = StreamId { origin, epoch, channel: ChannelName::new("c").unwrap() };
     DataFrame::Flood(Flood { stream, hops: 1, route, batch: Arc::new(batch.unwrap().sign(None)) })
+}
+
+fn announcement(origin: u16, first: u64, last: u64) -> ControlFrame {
+    let DataFrame::Flood(Flood { stream, batch, .. }) = flood(origin, first, Route::OwnTree) else {
+        unreachable!()
+    };
+    ControlFrame::Announce(vec![
+        StreamRange::new(stream, batch.first(), Sequence::new(last).unwrap()).unwrap(),
+    ])
 }
 
 fn push(stage: &mut Stage, by: u16, sequence: u64, route: Route) {
@@ -139,6 +148,38 @@ fn message_is_announced_only_if_its_publisher_relies_on_relays() {
         let announced = sent(&mut stage, |frame| matches!(frame, ControlFrame::Announce(_)).then_some(()));
         assert_eq!(announced.len(), expected);
     }
+}
+
+#[test]
+fn publisher_does_not_replace_a_parent_that_has_a_backlog() {
+    let mut stage = stage(4);
+    let own = TreeProbe { tree: Tree::Own(id(1)), root: id(1), round: 1, distance_us: 0, limb: 0 };
+    send_probe(&mut stage, 2, TreeProbe { distance_us: 100, limb: 7, ..own });
+    let parent = stage.link(2);
+    stage.input(Input::Data { link: parent, frame: flood(1, 1, Route::OwnTree) });
+    stage.control(parent, announcement(1, 2, 9));
+    stage.log.clear();
+    send_probe(&mut stage, 1, own);
+    assert_eq!(sent(&mut stage, |frame| matches!(frame, ControlFrame::Graft(_)).then_some(())), []);
+}
+
+#[test]
+fn reminders_of_one_publisher_are_followed_at_a_limited_rate() {
+    let mut stage = stage(4);
+    stage.run_for(11 * SECOND);
+    let link = stage.link(1);
+    stage.input(Input::Data { link, frame: flood(1, 1, Route::OwnTree) });
+    for _ in 0..30 {
+        stage.control(link, announcement(1, 1, 1));
+    }
+    assert_eq!(stage.node.stats().overloads, 6);
+
+    stage.run_for(2 * SECOND);
+    stage.log.clear();
+    stage.control(link, announcement(1, 1, 1));
+    stage.run_for(SECOND / 5);
+    let announced = sent(&mut stage, |frame| matches!(frame, ControlFrame::Announce(_)).then_some(()));
+    assert_eq!(announced, [(2, ()), (3, ()), (4, ())]);
 }
 
 #[test]
@@ -470,7 +511,7 @@ fn announcer_of_missed_message_becomes_parent() {
     assert_eq!(announced.len(), 2, "of five others two are told: {announced:?}");
     let link = stage.link(4);
     let DataFrame::Flood(next) = flood(ORIGIN, 2, Route::OwnTree) else { unreachable!() };
-    let range = peerchannel_wire::StreamRange::new(next.stream, next.batch.first(), next.batch.last());
+    let range = StreamRange::new(next.stream, next.batch.first(), next.batch.last());
     stage.control(link, ControlFrame::Announce(vec![range.unwrap()]));
     stage.run_for(Duration::from_millis(100));
     let said = sent(&mut stage, |frame| match frame {
@@ -493,7 +534,7 @@ fn parent_is_kept_if_it_continues_after_skipping_messages() {
     stage.log.clear();
     let link = stage.link(1);
     let DataFrame::Flood(lost) = flood(ORIGIN, 3, Route::OwnTree) else { unreachable!() };
-    let range = peerchannel_wire::StreamRange::new(lost.stream, lost.batch.first(), lost.batch.last().next());
+    let range = StreamRange::new(lost.stream, lost.batch.first(), lost.batch.last().next());
     stage.control(link, ControlFrame::Announce(vec![range.unwrap()]));
     stage.run_for(Duration::from_millis(200));
     let said = sent(&mut stage, |frame| match frame {
@@ -517,7 +558,7 @@ fn parent_that_skips_many_messages_is_replaced() {
         push(&mut stage, 4, 2 * hole + 1, Route::OwnTree);
         let link = stage.link(1);
         let DataFrame::Flood(lost) = flood(ORIGIN, 2 * hole, Route::OwnTree) else { unreachable!() };
-        let range = peerchannel_wire::StreamRange::new(lost.stream, lost.batch.first(), lost.batch.last());
+        let range = StreamRange::new(lost.stream, lost.batch.first(), lost.batch.last());
         stage.control(link, ControlFrame::Announce(vec![range.unwrap()]));
         assert_eq!(grafts(&mut stage), []);
         stage.run_for(Duration::from_millis(200));
