@@ -14,6 +14,7 @@ mod backlog;
 mod feed;
 mod gate;
 mod inlet;
+mod interest_change;
 mod items;
 mod prelude;
 mod queue;

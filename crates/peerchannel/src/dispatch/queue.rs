@@ -15,6 +15,7 @@ use peerchannel_catchup::Checkpoint;
 use peerchannel_mesh::Reader;
 use tokio::sync::Notify;
 
+use super::interest_change::NoteOnDrop;
 use super::runs::{Items, Run};
 use crate::types::{Config, Message};
 
@@ -118,7 +119,7 @@ pub(crate) fn queue<T: Queued>(limits: QueueLimits) -> (QueueSender<T>, QueueRec
     let shared = Arc::new(Mutex::new(state));
     (
         QueueSender { shared: shared.clone(), limits },
-        QueueReceiver { shared, limits, size: T::size, lagged: T::lagged, read: T::read },
+        QueueReceiver { shared, limits, size: T::size, lagged: T::lagged, read: T::read, on_drop: None },
     )
 }
 
@@ -454,9 +455,15 @@ pub(crate) struct QueueReceiver<T> {
     size: fn(&T) -> usize,
     lagged: fn(u64) -> T,
     read: fn(&T, &mut Reader) -> bool,
+    // Dropped after the queue is marked as closed.
+    on_drop: Option<NoteOnDrop>,
 }
 
 impl<T> QueueReceiver<T> {
+    pub(super) fn note_on_drop(&mut self, note: NoteOnDrop) {
+        self.on_drop = Some(note);
+    }
+
     /// Polls for the next item. Returns `Ready(None)` once the sender is gone and the queue is empty.
     pub(crate) fn poll_next(&self, context: &mut Context<'_>) -> Poll<Option<T>> {
         let mut state = lock(&self.shared);

@@ -5,7 +5,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use super::arrivals::Arrivals;
 use super::backlog::Replayed;
 use super::feed::{Feed, Sink};
 use super::inlet::Inlet;
+use super::interest_change::{InterestChange, NoteOnDrop};
 use super::items::Messages;
 use super::queue::{Beginning, Load, QueueLimits, QueueReceiver, QueueSender, Queued as _, queue};
 use crate::platform::WallClock;
@@ -50,10 +51,7 @@ pub(crate) struct Registry {
     // Whether the node receives only the subscribed channels, even right after its join.
     selective: bool,
     subscribed: Mutex<Subscribers>,
-    // Set when the subscribed channels may have changed, and cleared by the driver.
-    interest_changed: AtomicBool,
-    // Wakes the driver when `interest_changed` is set.
-    interest: Notify,
+    interest_change: Arc<InterestChange>,
     // Wakes the driver when a lossless subscription falls behind or has capacity again.
     catch_up: Arc<Notify>,
     recovered: AtomicU64,
@@ -100,7 +98,6 @@ impl Registry {
             early: Some(Early::new()),
             ..Subscribers::default()
         };
-        let interest_changed = AtomicBool::new(false);
         let subscribed = Mutex::new(subscribed);
         Self {
             limits,
@@ -108,8 +105,7 @@ impl Registry {
             echo: true,
             selective: false,
             subscribed,
-            interest_changed,
-            interest: Notify::new(),
+            interest_change: Arc::default(),
             catch_up: Arc::default(),
             recovered: AtomicU64::new(0),
             deduplicated: AtomicU64::new(0),
@@ -146,7 +142,11 @@ impl Registry {
 
     /// Creates a queue that receives nothing until it is [attached](Self::attach).
     pub(crate) fn inlet(&self, channels: &Channels, largest: usize) -> (Arc<Inlet>, QueueReceiver<Incoming>) {
-        let (sender, receiver) = queue(QueueLimits { largest, ..self.limits });
+        let (sender, mut receiver) = queue(QueueLimits { largest, ..self.limits });
+        // A full member can wait for the channel's next delivery to find the closed queue.
+        if self.selective {
+            receiver.note_on_drop(NoteOnDrop(self.interest_change.clone()));
+        }
         (Arc::new(Inlet::new(sender, channels.clone(), self.clock.clone())), receiver)
     }
 
@@ -320,6 +320,9 @@ impl Registry {
     /// may not have subscribed yet. A selective one instead fetches what was published since its join.
     pub(crate) fn take_subscribed(&self) -> Subscribed {
         let mut subscribed = self.lock();
+        if self.selective {
+            subscribed.remove_closed();
+        }
         let expects_any = subscribed.early().is_some() && !self.selective;
         let interest = if expects_any || !subscribed.all.is_empty() {
             Interest::Everything
@@ -332,18 +335,17 @@ impl Registry {
 
     /// Returns whether the set of subscribed channels may have changed since the last call.
     pub(crate) fn take_interest_change(&self) -> bool {
-        self.interest_changed.load(Ordering::Acquire) && self.interest_changed.swap(false, Ordering::AcqRel)
+        self.interest_change.take()
     }
 
     /// Waits until the set of subscribed channels may have changed. Cancel safe.
     pub(crate) async fn interest_changes(&self) {
-        self.interest.notified().await;
+        self.interest_change.next().await;
     }
 
     /// Wakes the driver, which then updates this node's subscribed channels and its custodian status.
     pub(crate) fn note_interest_change(&self) {
-        self.interest_changed.store(true, Ordering::Release);
-        self.interest.notify_one();
+        self.interest_change.note();
     }
 
     /// Makes subscriptions deliver the runs of an outbox in order.
@@ -464,6 +466,16 @@ impl Subscribers {
     fn feeds(&mut self) -> impl Iterator<Item = &mut Feed> {
         let patterns = self.patterns.iter_mut().map(|(_, list)| list);
         self.channels.values_mut().chain(patterns).flatten().chain(&mut self.all)
+    }
+
+    fn remove_closed(&mut self) {
+        let retain_open = |list: &mut Vec<Feed>| {
+            list.retain(Sink::is_open);
+            !list.is_empty()
+        };
+        self.channels.retain(|_, list| retain_open(list));
+        self.patterns.retain_mut(|(_, list)| retain_open(list));
+        retain_open(&mut self.all);
     }
 
     fn list_of(&mut self, channels: &Channels) -> &mut Vec<Feed> {

@@ -43,6 +43,25 @@ async fn low_power_member_receives_under_two_percent_of_other_channels() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn dropped_subscriptions_to_idle_channels_stop_counting() {
+    let [_seed, _camera, _viewer, phone] = four(&mut World::new()).await;
+    let selecting = async || {
+        sleep(SETTLED).await;
+        phone.stats().await.unwrap().mesh.selecting
+    };
+    let all = phone.subscribe_all();
+    assert_eq!(selecting().await, 0);
+    drop(all);
+    assert_eq!(selecting().await, 1);
+
+    let mut many: Vec<_> =
+        (0..300).map(|number| phone.channel(format!("idle/{number}")).subscribe()).collect();
+    assert_eq!(selecting().await, 0);
+    many.truncate(1);
+    assert_eq!(selecting().await, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn history_and_values_of_a_new_channel_survive_the_loss_of_a_custodian() {
     let mut world = World::new();
     let [seed, camera, _viewer, phone] = four(&mut world).await;
