@@ -53,10 +53,14 @@
 //! `prost_build::Config`.
 
 mod generate;
+mod include;
 
 use std::path::{Path, PathBuf};
 
+use protox::file::{ChainFileResolver, GoogleFileResolver};
 use thiserror::Error;
+
+use self::include::IncludeFolder;
 
 pub use generate::ServiceGenerator;
 pub use prost_build;
@@ -121,7 +125,14 @@ pub fn compile_with(
 ) -> Result<(), Error> {
     // Watch before compiling, so that an invalid contract is compiled again when it changes.
     protos.iter().for_each(|proto| watch(proto.as_ref()));
-    let descriptors = protox::compile(protos, includes)?;
+    let mut resolver = ChainFileResolver::new();
+    for folder in includes {
+        resolver.add(IncludeFolder::new(folder.as_ref()));
+    }
+    resolver.add(GoogleFileResolver::new());
+    let mut compiler = protox::Compiler::with_file_resolver(resolver);
+    let descriptors =
+        compiler.include_source_info(true).include_imports(true).open_files(protos)?.file_descriptor_set();
     let imported = descriptors.file.iter().map(|file| file.name());
     imported.flat_map(|name| includes.iter().map(move |folder| folder.as_ref().join(name))).for_each(
         |file| {

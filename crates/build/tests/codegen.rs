@@ -31,6 +31,15 @@ fn generated_service_matches_golden_file() {
 }
 
 #[test]
+fn file_as_windows_saves_it_generates_the_same_code() {
+    let plain = include_str!("generated/chat.proto").replace("\r\n", "\n");
+    let saved = format!("\u{feff}{}", plain.replace('\n', "\r\n"));
+    assert_eq!(generate("chat", &saved).unwrap(), generate("chat", &plain).unwrap());
+    let error = generate("chat", "\u{feff}syntax = \"proto3\";\nmesage M {}").unwrap_err().to_string();
+    assert!(error.contains("chat.proto:2:"), "{error}");
+}
+
+#[test]
 fn unsupported_service_is_rejected_with_reason() {
     let check = |service: &str, expected: &[&str]| {
         let proto = format!(
