@@ -96,7 +96,8 @@ impl PostgresStore {
     /// [`StoreError::Io`] and [`StoreError::Authority`] name the file.
     pub fn authority(mut self, file: impl AsRef<Path>) -> Result<Self, StoreError> {
         let path = file.as_ref().to_owned();
-        let pem = std::fs::read(&path)
+        let pem = std::fs::File::open(&path)
+            .and_then(peerchannel_security::X509File::read_bytes)
             .map_err(|error| StoreError::Io { path: path.clone(), detail: error.to_string() })?;
         let roots =
             tls::parse_roots(&pem, Rules::WebPki).map_err(|detail| StoreError::Authority { path, detail })?;

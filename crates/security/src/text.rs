@@ -100,13 +100,7 @@ impl Text {
     /// # Errors
     /// The source's error, or a [`TextError`] as [`io::ErrorKind::InvalidData`].
     pub fn read(source: impl Read, limit: usize) -> io::Result<Self> {
-        // Preallocate enough for any secret file, because a reallocation would leave copies in memory.
-        let mut bytes = Zeroizing::new(Vec::with_capacity(limit.min(64 << 10) + 64));
-        source.take((limit as u64).saturating_add(1)).read_to_end(&mut bytes)?;
-        if bytes.len() > limit {
-            return Err(TextError::TooLong { limit }.into());
-        }
-        Ok(Self::decode(&bytes)?)
+        Ok(Self::decode(&read_bytes(source, limit)?)?)
     }
 
     /// Returns the text.
@@ -120,6 +114,17 @@ impl Text {
     pub const fn encoding(&self) -> TextEncoding {
         self.encoding
     }
+}
+
+/// Reads a source that may hold a secret, and fails if it has more than `limit` bytes.
+pub(crate) fn read_bytes(source: impl Read, limit: usize) -> io::Result<Zeroizing<Vec<u8>>> {
+    // Preallocate enough for any secret file, because a reallocation would leave copies in memory.
+    let mut bytes = Zeroizing::new(Vec::with_capacity(limit.min(64 << 10) + 64));
+    source.take((limit as u64).saturating_add(1)).read_to_end(&mut bytes)?;
+    if bytes.len() > limit {
+        return Err(TextError::TooLong { limit }.into());
+    }
+    Ok(bytes)
 }
 
 impl std::fmt::Debug for Text {

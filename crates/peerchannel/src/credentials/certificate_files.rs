@@ -299,8 +299,8 @@ fn unusable(path: &Path) -> impl FnOnce(CertificateError) -> CertificateFileErro
 }
 
 fn bytes_of(path: &Path) -> Result<Secret, CertificateFileError> {
-    std::fs::read(path)
-        .map(Zeroizing::new)
+    std::fs::File::open(path)
+        .and_then(X509File::read_bytes)
         .map_err(|error| CertificateFileError::Unreadable { path: path.to_owned(), error })
 }
 

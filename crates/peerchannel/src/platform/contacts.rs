@@ -10,7 +10,7 @@ use peerchannel_wire::{MemberName, NameError, NodeId};
 use thiserror::Error;
 
 /// Maximum file size in bytes, enough for tens of thousands of contacts.
-const FILE_MAX: u64 = 2 << 20;
+const FILE_MAX: usize = 2 << 20;
 
 /// An address book that maps locally chosen names to node ids.
 ///
@@ -155,8 +155,8 @@ fn checked(name: &str) -> Result<MemberName, NameError> {
 }
 
 fn read(path: &Path) -> io::Result<String> {
-    if fs::metadata(path)?.len() > FILE_MAX {
+    if fs::metadata(path)?.len() > FILE_MAX as u64 {
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it is too long for a contacts file"));
     }
-    Ok(Text::decode(&fs::read(path)?)?.as_str().to_owned())
+    Ok(Text::read(fs::File::open(path)?, FILE_MAX)?.as_str().to_owned())
 }

@@ -177,6 +177,6 @@ fn read<T>(
     path: &Path,
     parse: impl FnOnce(&[u8]) -> Result<T, String>,
 ) -> Result<T, String> {
-    let bytes = std::fs::read(path).map_err(|error| error.to_string());
+    let bytes = std::fs::File::open(path).and_then(X509File::read_bytes).map_err(|error| error.to_string());
     bytes.and_then(|bytes| parse(&bytes)).map_err(|why| format!("{parameter} {}: {why}", path.display()))
 }

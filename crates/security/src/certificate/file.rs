@@ -4,7 +4,7 @@
 //! revoked members would be admitted. This module therefore checks that every line is either part of a block
 //! or explanatory text. It uses `rustls-pki-types` only to decode single blocks.
 
-use std::fmt;
+use std::{fmt, io};
 
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
@@ -13,6 +13,9 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certific
 use zeroize::Zeroizing;
 
 use super::{CertificateError, encrypted};
+
+/// Maximum size of a file in bytes. It fits a CRL with a million entries.
+const FILE_BYTES_MAX: usize = 64 << 20;
 
 const BEGIN: &str = "-----BEGIN ";
 const DASHES: &str = "-----";
@@ -37,6 +40,12 @@ pub struct X509File {
 }
 
 impl X509File {
+    /// Reads the bytes of such a file, or of its passphrase, up to a limit. Blocks.
+    #[doc(hidden)]
+    pub fn read_bytes(source: impl io::Read) -> io::Result<Zeroizing<Vec<u8>>> {
+        crate::text::read_bytes(source, FILE_BYTES_MAX)
+    }
+
     /// Parses concatenated DER objects, or concatenated PEM files in any mix of UTF-8 and UTF-16. Byte order
     /// marks, indentation and explanatory text between blocks are allowed. With the `key-formats` feature, it
     /// also parses a PKCS#12 file that has no passphrase.

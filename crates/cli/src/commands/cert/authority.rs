@@ -22,6 +22,9 @@ use crate::args::IssueArgs;
 use crate::failure::Failure;
 use crate::new_file::{self, Readers};
 
+/// Maximum size of the register of issued certificates, in bytes. It fits millions of them.
+const REGISTER_BYTES_MAX: usize = 512 << 20;
+
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// How far a new certificate's `notBefore` time is backdated, in case a verifier's clock is behind.
@@ -205,7 +208,7 @@ impl Authority {
 
     fn register(&self) -> Result<Vec<Entry>, Failure> {
         let path = &self.paths.register;
-        let text = File::open(path).and_then(|file| Text::read(file, usize::MAX));
+        let text = File::open(path).and_then(|file| Text::read(file, REGISTER_BYTES_MAX));
         register::parse(text.map_err(|error| unreadable(path, &error))?.as_str())
             .map_err(|why| Failure::runtime(format!("{} is damaged: {why}", path.display())))
     }

@@ -2,7 +2,6 @@
 //! `--key-password-file`.
 
 use std::fs::File;
-use std::io::Read as _;
 use std::path::Path;
 
 use peerchannel::X509File;
@@ -36,8 +35,6 @@ pub(super) fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
     Failure::runtime(format!("{}: cannot read it: {error}", path.display()))
 }
 
-fn bytes_of(mut file: &File, path: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
-    let mut bytes = Zeroizing::new(Vec::new());
-    file.read_to_end(&mut bytes).map_err(|error| unreadable(path, &error))?;
-    Ok(bytes)
+fn bytes_of(file: &File, path: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
+    X509File::read_bytes(file).map_err(|error| unreadable(path, &error))
 }
