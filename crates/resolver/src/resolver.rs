@@ -253,6 +253,15 @@ pub enum ResolverError {
         /// A description of the violation.
         reason: String,
     },
+    /// The server at a directory's address speaks another protocol, as a member of a mesh does.
+    #[error("{what} is not a directory: if it is a member of the mesh, use the resolver static:{address}")]
+    #[non_exhaustive]
+    NotADirectory {
+        /// The directory that was dialed.
+        what: String,
+        /// The address that answered.
+        address: SocketAddr,
+    },
     /// The request is invalid, for example a registration without a usable address.
     #[error("invalid request: {reason}")]
     BadRequest {

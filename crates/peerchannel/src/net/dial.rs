@@ -339,6 +339,9 @@ fn more_informative(before: DialError, address: SocketAddr, error: ConnectError)
         ConnectError::WrongNode { actual, .. } => DialFailure::WrongNode(actual),
         // QUIC timed out just before this node's own deadline, so report the same error.
         ConnectError::NoAnswer { .. } => DialFailure::Unreachable(no_answer()),
+        ConnectError::ProtocolMismatch { .. } => DialFailure::Unreachable(format!(
+            "it is not a member of a mesh; if it is a directory, use the resolver service:{address}"
+        )),
         other => DialFailure::Unreachable(other.to_string()),
     };
     DialError { address: Some(address), failure }

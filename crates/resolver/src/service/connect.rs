@@ -343,10 +343,7 @@ fn classify_error(error: ConnectError, candidate: Candidate) -> ResolverError {
         (ConnectError::Busy { .. }, _) => {
             ResolverError::Unavailable { what, reason: "it accepts no more connections".to_owned() }
         }
-        (ConnectError::ProtocolMismatch { .. }, _) => ResolverError::Misbehaved {
-            what,
-            reason: "it does not speak the directory protocol of this version".to_owned(),
-        },
+        (ConnectError::ProtocolMismatch { address }, _) => ResolverError::NotADirectory { what, address },
         (error, _) => ResolverError::Unreachable { what, reason: error.to_string() },
     }
 }
