@@ -88,8 +88,7 @@ impl MemberInvitation {
         let was_name_in_use = warn_of_name_in_use(mesh, &invitee.name);
         let secret = rand::random();
         let lifetime = invitee.lifetime.min(TICKET_LIFETIME_MAX);
-        let invitation = Invitation::Enroll { lifetime, secret };
-        let ticket = mesh.driver().ask(|reply| Command::Invite { invitation, reply }).await??;
+        let ticket = mesh.ticket(Invitation::Enroll { lifetime, secret }).await?;
         let node = mesh.driver().ask(Command::Node).await?;
         let meeting = driver::start(node, plan(&secret, CheckedChoice::Uri(ResolverUri::None))).await;
         let meeting = Mesh::new(meeting.map_err(|error| InviteMemberError::Listen(error.to_string()))?);

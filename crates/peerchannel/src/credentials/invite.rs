@@ -67,7 +67,10 @@ pub(crate) fn ticket(
     let nodes = nodes(info, status, others);
     // Only the inviter accepts a limited-use ticket, so members found through a directory would refuse it.
     let is_counted = matches!(invitation, Invitation::Join { uses: Some(_), .. } | Invitation::Enroll { .. });
-    let directories = if is_counted { Vec::new() } else { directories };
+    // Without other members, the holder needs the directory to meet those that join after the inviter has left.
+    let is_alone = members.iter().all(|member| member.own || member.status != MemberStatus::Alive);
+    let is_first_admission = is_alone && grant.is_some();
+    let directories = if is_counted && !is_first_admission { Vec::new() } else { directories };
     let facts = TicketFacts { mesh, nodes, inviter: info.node(), expires_ms, grant };
     let alive = others.iter().filter(|member| member.status == MemberStatus::Alive);
     let urls = alive.filter_map(|member| member.websocket_url.clone());

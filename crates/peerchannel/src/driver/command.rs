@@ -9,7 +9,7 @@ use peerchannel_security::StretchedPassword;
 use peerchannel_wire::{ChannelName, Channels, Diagnostics, MemberName, NodeId, Revocation, Sequence};
 use tokio::sync::{mpsc, oneshot};
 
-use super::reachability::NetworkProbe;
+use super::reachability::{NetworkProbe, Startup};
 use crate::credentials::{ExpulsionStore, Invitation, Reloader};
 use crate::dispatch::{Prelude, QueueReceiver};
 use crate::host::Request;
@@ -80,6 +80,8 @@ pub(crate) enum Command {
     Status(oneshot::Sender<Status>),
     /// Prepares a test of UDP connectivity to the hosts that this node knows.
     ProbeNetwork(oneshot::Sender<NetworkProbe>),
+    /// Returns the wait for the addresses that a ticket must name.
+    Startup(oneshot::Sender<Startup>),
     /// Creates a ticket.
     Invite { invitation: Invitation, reply: oneshot::Sender<Result<String, InviteError>> },
     /// Bans a node for a period.

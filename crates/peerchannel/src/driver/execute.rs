@@ -96,6 +96,7 @@ impl Driver {
                 cx.core.with(|core, now| core.revoke(now, revocation));
                 let _ = reply.send(());
             }
+            Command::Startup(reply) => _ = reply.send(self.network.reachability().startup()),
             Command::Invite { invitation, reply } => _ = reply.send(self.view().ticket(invitation)),
         }
         self.drain();

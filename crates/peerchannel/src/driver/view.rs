@@ -184,7 +184,10 @@ impl View<'_> {
     /// Creates a ticket that names this node, other members and the directories.
     pub(super) fn ticket(&self, invitation: Invitation) -> Result<String, InviteError> {
         let keys = (self.cx.node.state().identity(), self.cx.entry.admission());
-        let status = self.status();
+        let mut status = self.status();
+        // The driver may not have seen the latest relay or port mapping yet.
+        status.advertised =
+            RelayAddress::split(&self.network.reachability().advertise(self.network.local())).0;
         let members = self.members();
         let directories = self.network.reachability().directories();
         let websocket_urls = self.cx.entry.relays().websockets().working_urls();

@@ -29,6 +29,8 @@ pub(crate) struct Exposure {
     is_configured: bool,
     /// Whether a host on another network has made an unsolicited connection.
     was_dialed: bool,
+    /// Whether the node requests a port mapping.
+    pub(crate) is_mapping: bool,
     /// The external address of the gateway's port mapping.
     pub(crate) mapped: Option<SocketAddr>,
 }
@@ -78,6 +80,7 @@ impl Nat {
         let mapper = PortMapper::start(port, network);
         let mut mapping = mapper.mapping();
         let exposure = self.exposure.clone();
+        exposure.send_modify(|exposure| exposure.is_mapping = true);
         *self.mapper.lock().unwrap_or_else(PoisonError::into_inner) = Some(mapper);
         async move {
             while mapping.changed().await.is_ok() {

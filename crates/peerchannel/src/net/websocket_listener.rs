@@ -152,7 +152,7 @@ impl OwnListener {
         }
         let bound = self.listener.local_address();
         let given = if bound.ip().is_unspecified() { advertised } else { &[] };
-        let best = addresses::advertised(given, bound).first().map_or(bound.ip(), SocketAddr::ip);
+        let best = addresses::for_url(&addresses::advertised(given, bound));
         let url = WebSocketUrl::at(SocketAddr::new(best, bound.port()));
         if self.is_tls { url.with_tls() } else { url }
     }

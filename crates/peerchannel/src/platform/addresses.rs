@@ -56,6 +56,13 @@ pub(crate) fn advertised(given: &[SocketAddr], listening: SocketAddr) -> Vec<Soc
     of_interfaces(interfaces().iter().map(ranked).collect(), listening)
 }
 
+/// Returns the best of the `advertised` addresses that a URL can name, or else loopback. An IPv6 link-local address
+/// needs a zone, which browsers do not accept.
+pub(crate) fn for_url(advertised: &[SocketAddr]) -> IpAddr {
+    let needs_zone = |ip: &IpAddr| ip.is_ipv6() && Scope::of(*ip) == Scope::Link;
+    advertised.iter().map(SocketAddr::ip).find(|ip| !needs_zone(ip)).unwrap_or(Ipv4Addr::LOCALHOST.into())
+}
+
 /// How likely other machines are to reach an interface, most likely first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
@@ -337,5 +344,14 @@ mod tests {
         let at = |text: &str| text.parse::<SocketAddr>().unwrap();
         assert_eq!(advertised(&[at("203.0.113.1:9")], at("0.0.0.0:4000")), [at("203.0.113.1:9")]);
         assert_eq!(advertised(&[], at("127.0.0.1:4000")), [at("127.0.0.1:4000")]);
+    }
+
+    #[test]
+    fn url_never_names_an_ipv6_link_local_address() {
+        let chosen =
+            |list: &[&str]| for_url(&list.iter().map(|text| text.parse().unwrap()).collect::<Vec<_>>());
+        assert_eq!(chosen(&["[fe80::1]:1", "169.254.0.7:1"]).to_string(), "169.254.0.7");
+        assert_eq!(chosen(&["[fe80::1]:1"]).to_string(), "127.0.0.1");
+        assert_eq!(chosen(&["[2001:db8::1]:1", "192.0.2.7:1"]).to_string(), "2001:db8::1");
     }
 }

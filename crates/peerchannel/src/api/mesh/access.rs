@@ -15,7 +15,10 @@ use crate::types::{Ban, BanError, ChangePasswordError, InviteError, Left, Reload
 /// Access control.
 impl Mesh {
     /// Creates a ticket: a string with the mesh name and the addresses of some nodes, signed by this node.
-    /// It does not contain the password. It expires after `lifetime`, or never without one. Cancel safe.
+    /// It does not contain the password. It expires after `lifetime`, or never without one.
+    ///
+    /// In the first 6 s after the join, this and the other methods that create tickets wait for a directory's relay and
+    /// for a port mapping, if the node uses them. Cancel safe.
     ///
     /// # Errors
     /// [`InviteError`] if no node has a dialable address.
@@ -32,7 +35,11 @@ impl Mesh {
     /// # Ok(()) }
     /// ```
     pub async fn invite(&self, lifetime: Option<Duration>) -> Result<String, InviteError> {
-        let invitation = Invitation::Find(lifetime);
+        self.ticket(Invitation::Find(lifetime)).await
+    }
+
+    pub(in crate::api) async fn ticket(&self, invitation: Invitation) -> Result<String, InviteError> {
+        self.driver.ask(Command::Startup).await?.finished().await;
         self.driver.ask(|reply| Command::Invite { invitation, reply }).await?
     }
 
@@ -70,8 +77,7 @@ impl Mesh {
         lifetime: Duration,
         uses: Option<NonZeroU32>,
     ) -> Result<String, InviteError> {
-        let invitation = Invitation::Join { lifetime, uses };
-        self.driver.ask(|reply| Command::Invite { invitation, reply }).await?
+        self.ticket(Invitation::Join { lifetime, uses }).await
     }
 
     /// Revokes an admitting ticket, whichever member created it. All members are notified; a partitioned

@@ -9,6 +9,7 @@ mod dht;
 mod members;
 mod probe;
 mod service;
+mod startup;
 mod websockets;
 
 use std::net::SocketAddr;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 
 use peerchannel_mesh::Candidate;
 use peerchannel_nat::NatKind;
+use peerchannel_runtime::time::Instant;
 use peerchannel_wire::RelayAddress;
 use peerchannel_wire::limits::NODE_ADDRESSES_MAX;
 use tokio::sync::{mpsc, watch};
@@ -27,6 +29,7 @@ use crate::net::{Exposure, Home, MeshEntry, NodeState};
 use crate::types::RelayInfo;
 
 pub(crate) use self::probe::NetworkProbe;
+pub(crate) use self::startup::Startup;
 
 /// Maximum number of directory services used as relays (`SERVICES_MAX`), and of relays advertised
 /// (`ADVERTISED_MAX`).
@@ -42,6 +45,7 @@ pub(super) struct Reachability {
     /// This node's addresses as DHT nodes observe them.
     observed_by_dht: watch::Receiver<Vec<SocketAddr>>,
     tasks: JoinSet<()>,
+    began: Instant,
 }
 
 /// A watcher for changes of this node's relays and public addresses; see [`Reachability::changes`].
@@ -102,6 +106,7 @@ impl Reachability {
             exposure,
             observed_by_dht,
             tasks,
+            began: Instant::now(),
         }
     }
 
@@ -112,6 +117,12 @@ impl Reachability {
             exposure: self.exposure.clone(),
             observed_by_dht: self.observed_by_dht.clone(),
         }
+    }
+
+    pub(super) fn startup(&self) -> Startup {
+        let uses_relay = self.exposure.is_some() && !self.rendezvous.services.is_empty();
+        let homes = uses_relay.then(|| self.homes.clone());
+        Startup { began: self.began, homes, exposure: self.exposure.clone() }
     }
 
     /// Returns the addresses to advertise: `local`, public addresses and relays. Also updates the candidates
