@@ -48,6 +48,7 @@ pub(crate) fn run(input: &[u8]) {
             ReplayRequest::Values(_, query) => Answer::values(query),
             ReplayRequest::ValuesAndDamage(query) => Answer::values_and_damage(query),
             ReplayRequest::Read(_, ranges) => Answer::read(ranges),
+            ReplayRequest::Summary(_, query) => Answer::summary(query),
             _ => continue,
         };
         let mut replies = (0..PAGES_MAX)

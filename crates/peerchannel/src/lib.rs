@@ -143,7 +143,7 @@ pub mod channel {
 
     pub use crate::api::{DUE_HEADER, Publish, Publisher, Sent};
     pub use crate::dispatch::MESSAGE_ID_WINDOW;
-    pub use crate::types::{Lane, PatternHint, Printable, Reached};
+    pub use crate::types::{ChannelInfo, ChannelList, Lane, PatternHint, Printable, Reached};
 }
 
 /// Channels that carry values of one type, and their codecs.

@@ -347,6 +347,11 @@ impl Mesh {
         })
     }
 
+    fn list_channels(&self, pattern: &str) -> PyResult<Pending> {
+        let channels = Channels::Matching(pattern.parse().map_err(Failure::invalid)?);
+        self.spawn(async move |joined| Ok(joined.mesh.list_channels(&channels).await?))
+    }
+
     fn expelled(&self) -> PyResult<Pending> {
         self.spawn(async |joined| {
             Ok(joined.mesh.expelled().await?.iter().map(ToString::to_string).collect::<Vec<_>>())

@@ -2,7 +2,9 @@
 //! `peerchannel._values`.
 
 use std::net::SocketAddr;
+use std::time::UNIX_EPOCH;
 
+use peerchannel::channel::{ChannelInfo, ChannelList};
 use peerchannel::{
     Bytes, Incoming, IncomingDirect, MemberInfo, MemberLoss, MemberStatus, MeshEvent, NeighborInfo, Reached,
     Reply, ResolverInfo, Status, StoreUsage, neighbor_loss_text,
@@ -67,6 +69,29 @@ macro_rules! converted_by_pyo3 {
 converted_by_pyo3!(bool, u64, String, crate::permissions::Invitation, crate::group_admin::GroupAdmin);
 converted_by_pyo3!(crate::mesh::Mesh, crate::channel::Published, crate::receiver::Receiver);
 converted_by_pyo3!(crate::request::Request, crate::work::Claim, crate::group::Job, crate::mqtt::MqttListener);
+
+impl ToPython for ChannelList {
+    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        value!(py, ChannelList { channels: self.channels.to_python(py)?, complete: self.complete })
+    }
+}
+
+impl ToPython for ChannelInfo {
+    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        let last_published = self.last_published.duration_since(UNIX_EPOCH).unwrap_or_default();
+        value!(
+            py,
+            ChannelInfo {
+                name: self.name.as_str(),
+                messages: self.messages,
+                values: self.values,
+                bytes: self.bytes,
+                last_published: last_published.as_secs_f64(),
+                archived: self.archived,
+            }
+        )
+    }
+}
 
 impl ToPython for Bytes {
     fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {

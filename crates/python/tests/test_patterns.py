@@ -22,3 +22,11 @@ def test_a_star_rule_archives_every_channel_and_a_star_export_warns(join, tmp_pa
     StoreFolder(tmp_path / "store").export(messages.append, pattern="s/*")
     assert messages == []
     assert '"s/#" for any number of levels' in caplog.text
+
+
+def test_channels_are_listed_with_their_counts(ann, bob):
+    for name in ["s/a", "s/a", "other"]:
+        ann.channel(name).publish("1").committed(timeout=PATIENCE)
+    listed = bob.list_channels("s/#")
+    assert [(it.name, it.messages, it.archived) for it in listed.channels] == [("s/a", 2, False)]
+    assert listed.complete

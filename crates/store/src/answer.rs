@@ -11,6 +11,7 @@ use peerchannel_wire::{
 use crate::described::Described;
 use crate::error::StoreError;
 use crate::log::{Head, Log, Page, ValueKey};
+use crate::summary::Summary;
 
 /// Size in bytes of the batches at which one page of a replay answer ends. A page is large enough to amortize
 /// the cost of switching to a blocking thread to read it.
@@ -58,6 +59,7 @@ enum Phase {
     Values { query: ReplayQuery, after: Option<ValueKey>, lists_damage: bool },
     DamagedValues { query: ReplayQuery, after: Option<ValueKey> },
     Read(Merge),
+    Summary { query: ReplayQuery, summary: Summary },
 }
 
 impl Answer {
@@ -74,12 +76,18 @@ impl Answer {
         Self::new(scan.query.channels.clone(), Phase::Scan { scan: Box::new(scan), now_ms })
     }
 
+    /// Creates an answer with the totals of each channel that matches a query.
+    #[must_use]
+    pub fn summary(query: ReplayQuery) -> Self {
+        Self::new(query.channels.clone(), Phase::Summary { query, summary: Summary::Streams { after: None } })
+    }
+
     const fn new(channels: Channels, rest: Phase) -> Self {
         Self { channels, end: None, rest, selection: Selection::All, partial: None }
     }
 
-    /// Makes a request for the last N messages count only those that a reader with `rights` may read.
-    /// Default: it counts all.
+    /// Makes a summary, or a request for the last N messages, count only those that a reader with `rights` may
+    /// read. Default: it counts all.
     #[must_use]
     pub fn for_reader(self, rights: &Rights) -> Self {
         let reads_all = match &self.channels {
@@ -190,6 +198,13 @@ impl Answer {
                 after.is_some()
             }
             Phase::Read(merge) => merge.page(log, &mut frames)?,
+            Phase::Summary { query, summary } => {
+                let mut parts = summary.page(log, query)?;
+                parts
+                    .retain(|part| self.partial.as_ref().is_none_or(|rights| rights.may_read(&part.channel)));
+                frames.extend(parts.into_iter().map(ReplayReply::Channel));
+                !matches!(summary, Summary::Done)
+            }
         };
         if !more {
             if let Selection::Scanned(_, end) = &self.selection {

@@ -42,6 +42,7 @@ mod usage;
 
 mod answer;
 mod log;
+mod summary;
 
 mod disk;
 #[cfg_attr(peerchannel_omit = "store", path = "omitted.rs")]

@@ -43,6 +43,21 @@ pub trait Log {
     /// content.
     fn batch(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<LoggedBatch>, StoreError>;
 
+    /// Returns the size in bytes of the batches that a listing of a stream has named.
+    fn stream_bytes(&self, listed: &Listed) -> Result<u64, StoreError> {
+        let mut bytes = 0;
+        let mut next = listed.held.first();
+        while let Some(sequence) = next
+            && let Some(head) = self.at_or_after(&listed.stream, sequence)?
+        {
+            if let Some(logged) = self.batch(&listed.stream, head.first)? {
+                bytes += logged.batch.encoded().len() as u64;
+            }
+            next = (head.last < listed.end()).then(|| head.last.next());
+        }
+        Ok(bytes)
+    }
+
     /// Describes the damaged batch that ends at `last`. Call this method when [`batch`](Self::batch) has
     /// returned no content. Returns `None` if the content is missing because the batch has expired.
     fn damaged_batch(&self, stream: &StreamId, last: Sequence) -> Result<Option<DamagedBatch>, StoreError> {

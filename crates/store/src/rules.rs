@@ -74,6 +74,18 @@ impl Limits {
         self
     }
 
+    /// Returns the maximum bytes of stored messages.
+    #[must_use]
+    pub const fn bytes_max(self) -> u64 {
+        self.bytes
+    }
+
+    /// Returns how long a message is retained, or `None` without a limit.
+    #[must_use]
+    pub const fn age_max(self) -> Option<Duration> {
+        self.age
+    }
+
     pub(crate) fn age_ms(self) -> Option<u64> {
         self.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
     }

@@ -57,6 +57,7 @@ mod attributes;
 mod batch;
 mod batch_header;
 mod certificate;
+mod channel_summary;
 mod chunks;
 mod control;
 mod coverage;
@@ -114,6 +115,7 @@ pub use aside::{Aside, AsideContent, AsideKind, UnsignedAside};
 pub use attributes::{Attributes, HeaderError, Headers, MessageId};
 pub use batch::{Batch, Body, UnsignedBatch};
 pub use certificate::{Delegation, MemberCertificate};
+pub use channel_summary::ChannelSummary;
 pub use chunks::{ChunkPull, ChunkSet, ChunksLater};
 pub use control::{
     Connect, ControlFrame, Disconnect, DisconnectReason, LinkPurpose, Refuse, RefuseReason, Welcome,

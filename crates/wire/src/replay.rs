@@ -8,6 +8,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::batch::Batch;
+use crate::channel_summary::ChannelSummary;
 use crate::damaged::{DamagedBatch, DamagedValue};
 use crate::error::{DecodeError, limit};
 use crate::frame::{count_field, encode_framed};
@@ -60,6 +61,8 @@ pub enum ReplayRequest {
     /// Requests an archive's [`Values`](Self::Values), followed by reports of the values lost to corruption.
     /// Earlier releases omit those reports.
     ValuesAndDamage(ReplayQuery),
+    /// Requests the totals of each channel. Earlier releases answer as if the request were [`List`](Self::List).
+    Summary(Tier, ReplayQuery),
 }
 
 /// The streams or values that a request is about.
@@ -132,6 +135,8 @@ pub enum ReplayReply {
     Damaged(DamagedBatch),
     /// A latest value of which the archive has no intact copy.
     DamagedValue(DamagedValue),
+    /// A part of one channel's totals.
+    Channel(ChannelSummary),
 }
 
 /// The messages of one stream that a member holds.
@@ -247,7 +252,7 @@ impl ReplayRequest {
     pub fn encode(&self) -> Bytes {
         use replay_request::Kind;
         let (tier, kind) = match self {
-            Self::List(tier, query) => (*tier, Kind::List(query.to_proto())),
+            Self::List(tier, query) | Self::Summary(tier, query) => (*tier, Kind::List(query.to_proto())),
             Self::Values(tier, query) => (*tier, Kind::Values(query.to_proto())),
             Self::ValuesAndDamage(query) => (Tier::Archive, Kind::Values(query.to_proto())),
             Self::Read(tier, ranges) => (
@@ -265,6 +270,7 @@ impl ReplayRequest {
             kind: Some(kind),
             scan,
             damaged_values: matches!(self, Self::ValuesAndDamage(_)),
+            summary: matches!(self, Self::Summary(..)),
         })
     }
 
@@ -279,6 +285,7 @@ impl ReplayRequest {
         Ok(match message.kind.ok_or(DecodeError::Missing("kind"))? {
             Kind::List(query) => match (ReplayQuery::from_proto(query)?, message.scan) {
                 (query, Some(scan)) => Self::Scan(tier, Box::new(Scan::decode(query, scan)?)),
+                (query, None) if message.summary => Self::Summary(tier, query),
                 (query, None) => Self::List(tier, query),
             },
             Kind::Values(query) if message.archive && message.damaged_values => {
@@ -371,6 +378,7 @@ impl ReplayReply {
             Self::Copied(watermark) => Kind::Copied(watermark.to_proto()),
             Self::Damaged(damaged) => Kind::Damaged(damaged.to_proto()),
             Self::DamagedValue(damaged) => Kind::DamagedValue(damaged.to_proto()),
+            Self::Channel(summary) => Kind::Channel(summary.to_proto()),
         };
         let message = proto::ReplayReply { kind: Some(kind) };
         prost::encoding::encode_varint(message.encoded_len() as u64, buffer);
@@ -409,6 +417,7 @@ impl ReplayReply {
             Kind::Copied(watermark) => Self::Copied(Watermark::from_proto(watermark)?),
             Kind::Damaged(damaged) => Self::Damaged(DamagedBatch::from_proto(damaged)?),
             Kind::DamagedValue(damaged) => Self::DamagedValue(DamagedValue::from_proto(damaged)?),
+            Kind::Channel(summary) => Self::Channel(ChannelSummary::from_proto(&summary)?),
         }))
     }
 }

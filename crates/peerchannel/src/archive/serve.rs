@@ -109,6 +109,7 @@ impl Server {
         if let ReplayRequest::List(Tier::Archive, _)
         | ReplayRequest::Scan(Tier::Archive, _)
         | ReplayRequest::Values(Tier::Archive, _)
+        | ReplayRequest::Summary(Tier::Archive, _)
         | ReplayRequest::ValuesAndDamage(_) = request
             && let Some(store) = &self.store
         {

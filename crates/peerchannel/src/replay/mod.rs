@@ -12,6 +12,7 @@
 //! # Invariant
 //! Nothing from a source is yielded or stored before this node has verified its signature.
 
+mod channels;
 mod items;
 mod purges;
 mod roster;
@@ -25,6 +26,7 @@ mod value_sources;
 mod values;
 mod verify;
 
+pub(crate) use self::channels::list_channels;
 pub(crate) use self::items::report;
 pub(crate) use self::purges::purged;
 pub(crate) use self::session::{FrameReader, SessionError, connect, write_frames};

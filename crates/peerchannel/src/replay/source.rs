@@ -117,6 +117,7 @@ impl LocalAnswer {
             ReplayRequest::Values(tier, query) => (tier, Answer::values(query)),
             ReplayRequest::ValuesAndDamage(query) => (Tier::Archive, Answer::values_and_damage(query)),
             ReplayRequest::Read(tier, ranges) => (tier, Answer::read(ranges)),
+            ReplayRequest::Summary(tier, query) => (tier, Answer::summary(query)),
             _ => return Err(SessionError::Violation("a request out of turn")),
         };
         Ok(Self { host, tier, preamble, answer: Some(answer.for_reader(reader)) })

@@ -3,6 +3,7 @@
 //! This is the lowest layer, and almost everything in it is public API. It holds no shared state, does no
 //! I/O other than logging, and does not use tokio.
 
+mod channel_list;
 mod codes;
 mod config;
 mod diagnostics;
@@ -25,6 +26,7 @@ mod request_error;
 mod status;
 mod store;
 
+pub use self::channel_list::{ChannelInfo, ChannelList};
 pub use self::config::Config;
 pub use self::diagnostics::DiagnosticsError;
 pub use self::error::{

@@ -57,6 +57,8 @@ from ._native import Message
 from ._options import Certificate, Config, Keep, Store, WebSocket
 from ._store_folder import StoreFolder
 from ._values import (
+    ChannelInfo,
+    ChannelList,
     ChannelUsage,
     Damage,
     DeadLetter,
@@ -97,6 +99,8 @@ __version__ = _VERSION
 __all__ = [
     "Certificate",
     "Channel",
+    "ChannelInfo",
+    "ChannelList",
     "ChannelUsage",
     "Closed",
     "Config",

@@ -106,6 +106,31 @@ class Member:
 
 
 @dataclass(frozen=True, kw_only=True)
+class ChannelInfo:
+    """What the mesh holds of one channel, at the archive or member that has the most."""
+
+    name: str
+    messages: int
+    values: int
+    """The number of keys that have a latest value."""
+    bytes: int
+    """The size of the messages and values, with signatures and other overhead."""
+    last_published: float
+    """When the newest message was published, in seconds since 1970."""
+    archived: bool
+    """Whether an archive has any of it on disk."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class ChannelList:
+    """The channels that have messages or latest values, ordered by name."""
+
+    channels: list[ChannelInfo] = field(hash=False)
+    complete: bool
+    """Whether every archive has answered in full, or without archives some other member."""
+
+
+@dataclass(frozen=True, kw_only=True)
 class RosterEntry:
     """An enrolled member, whether or not it is online."""
 

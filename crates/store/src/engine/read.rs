@@ -137,6 +137,10 @@ impl Log for Store {
         })
     }
 
+    fn stream_bytes(&self, listed: &Listed) -> Result<u64, StoreError> {
+        self.read_stream(&listed.stream, |_, _, row| Ok(row.bytes))
+    }
+
     fn damaged_batch(&self, stream: &StreamId, last: Sequence) -> Result<Option<DamagedBatch>, StoreError> {
         self.read_stream(stream, |view, storage, row| {
             let Some((_, row)) = batch_at(view, row, last)? else { return Ok(None) };

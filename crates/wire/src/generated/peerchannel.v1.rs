@@ -2230,6 +2230,10 @@ pub struct ReplayRequest {
     /// With `values` from an archive: also send `damaged_value` frames, before `end`.
     #[prost(bool, tag = "9")]
     pub damaged_values: bool,
+    /// Turns `list` into a summary, which is answered by `channel` frames and `end`. A member that
+    /// does not support summaries answers the plain `list`.
+    #[prost(bool, tag = "10")]
+    pub summary: bool,
     #[prost(oneof = "replay_request::Kind", tags = "2, 3, 4, 5, 6, 7")]
     pub kind: ::core::option::Option<replay_request::Kind>,
 }
@@ -2334,7 +2338,10 @@ pub struct ReplayRanges {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayReply {
-    #[prost(oneof = "replay_reply::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(
+        oneof = "replay_reply::Kind",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
+    )]
     pub kind: ::core::option::Option<replay_reply::Kind>,
 }
 /// Nested message and enum types in `ReplayReply`.
@@ -2370,7 +2377,26 @@ pub mod replay_reply {
         Damaged(super::ReplayDamaged),
         #[prost(message, tag = "11")]
         DamagedValue(super::ReplayDamagedValue),
+        #[prost(message, tag = "12")]
+        Channel(super::ReplayChannel),
     }
+}
+/// A part of what a member holds of one channel. The reader adds up the parts.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplayChannel {
+    #[prost(string, tag = "1")]
+    pub channel: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub messages: u64,
+    /// The number of keys that have a value.
+    #[prost(uint64, tag = "3")]
+    pub values: u64,
+    /// The size of the messages and values as the member holds them.
+    #[prost(uint64, tag = "4")]
+    pub bytes: u64,
+    /// The latest publish time.
+    #[prost(uint64, tag = "5")]
+    pub last_ms: u64,
 }
 /// A batch that was lost to damage. Fields 1 to 3 are those of StreamRange, with at most 1024 messages.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -7,8 +7,8 @@ use super::Mesh;
 use crate::api::Inspector;
 use crate::archive::LocalStore;
 use crate::driver::Command;
-use crate::replay::purged;
-use crate::types::{Gap, Left, MeshStats, NetworkReport, Status};
+use crate::replay::{list_channels, purged};
+use crate::types::{ChannelList, Gap, Left, MeshStats, NetworkReport, Status};
 
 /// The message store and diagnostics.
 impl Mesh {
@@ -57,6 +57,31 @@ impl Mesh {
     #[must_use]
     pub fn has_archive_for(&self, channels: &Channels) -> bool {
         self.driver.host().knows_archive(channels)
+    }
+
+    /// Lists those of `channels` that have messages or latest values, in the archives or in the memory of nearby
+    /// members. It omits channels that this member may not read, and those with only best-effort messages.
+    ///
+    /// It asks the members that are known now, so call [`wait_members`](Self::wait_members) first. A member that does
+    /// not answer delays the result by 10 s. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// use peerchannel::channel::Channels;
+    ///
+    /// ann.channel("sensors/hall").publish("21.5").await?.committed().await?;
+    /// let list = bob.list_channels(&Channels::Matching("sensors/#".parse()?)).await?;
+    /// assert_eq!((list.channels[0].name.as_str(), list.channels[0].messages), ("sensors/hall", 1));
+    /// # Ok(()) }
+    /// ```
+    pub async fn list_channels(&self, channels: &Channels) -> Result<ChannelList, Left> {
+        let host = self.driver.host();
+        let list = list_channels(host, channels).await;
+        if host.has_left() { Err(Left) } else { Ok(list) }
     }
 
     /// Returns the time by the [clock](crate::Join::wall_clock) with which this node dates its messages.

@@ -3,6 +3,7 @@
 
 mod archives;
 mod catch_up;
+mod channel_list;
 mod cursors;
 mod headers;
 mod outbox;

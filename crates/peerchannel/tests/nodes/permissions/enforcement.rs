@@ -312,3 +312,16 @@ async fn checkpoint_counts_only_from_a_member_that_may_read_the_jobs() {
         assert_eq!(soon(honest.next_job()).await.is_none(), counts, "{rights}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn list_has_only_the_channels_that_the_member_may_read() {
+    let mut plant = Plant::new().await;
+    let guest = plant.member("guest", "read:public/#").await;
+    for name in ["public/news", "salaries"] {
+        plant.owner.channel(name).publish("x").await.unwrap();
+    }
+    wait(5).await;
+    let list = guest.list_channels(&peerchannel::Channels::All).await.unwrap();
+    let names: Vec<_> = list.channels.iter().map(|info| info.name.as_str()).collect();
+    assert_eq!((names, list.complete), (vec!["public/news"], true));
+}

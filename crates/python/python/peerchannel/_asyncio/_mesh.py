@@ -13,6 +13,7 @@ from .._loop import (
 from .._options import Certificate, Config, Path, Payload, Seconds, Store, WebSocket
 from .._tasks import interruptions
 from .._values import (
+    ChannelList,
     Direct,
     Event,
     GroupStatus,
@@ -508,6 +509,13 @@ class Mesh:
         """
         listed = [roles] if isinstance(roles, str) else list(roles)
         return await finish(self._native.set_rights(name, rights, listed))
+
+    async def list_channels(self, pattern: str = "#") -> ChannelList:
+        """Lists the matching channels that have messages or values, and that this member may read.
+
+        It asks the archives and the nearby members that are known now.
+        """
+        return await finish(self._native.list_channels(pattern))
 
     async def roster(self) -> list[RosterEntry]:
         """Lists everybody that was enrolled, whether online or not; empty without a member file."""

@@ -14,6 +14,7 @@ from .._threads import (
 from .._options import Certificate, Config, Path, Payload, Seconds, Store, WebSocket
 from .._threads import interruptions
 from .._values import (
+    ChannelList,
     Direct,
     Event,
     GroupStatus,
@@ -508,6 +509,13 @@ class Mesh:
         """
         listed = [roles] if isinstance(roles, str) else list(roles)
         return finish(self._native.set_rights(name, rights, listed))
+
+    def list_channels(self, pattern: str = "#") -> ChannelList:
+        """Lists the matching channels that have messages or values, and that this member may read.
+
+        It asks the archives and the nearby members that are known now.
+        """
+        return finish(self._native.list_channels(pattern))
 
     def roster(self) -> list[RosterEntry]:
         """Lists everybody that was enrolled, whether online or not; empty without a member file."""
