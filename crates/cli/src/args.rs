@@ -4,15 +4,19 @@
 //! the precedence of the three sources.
 
 mod cert;
+mod channels;
 mod config_file;
 mod conventions;
 mod dashboard;
 mod default_file;
 mod directory;
 mod duration;
+mod file_syntax;
 mod files;
 mod general;
 mod groups;
+mod habits;
+mod init;
 mod invocation;
 mod layers;
 mod listener;
@@ -21,9 +25,11 @@ mod mesh_choice;
 mod messages;
 mod mqtt;
 mod operands;
+mod origins;
 mod paths;
 mod permissions;
 mod requests;
+pub(crate) mod service;
 mod since;
 mod store;
 mod store_tools;
@@ -39,20 +45,24 @@ use clap::{Args, Parser, Subcommand};
 
 pub(crate) use self::permissions::selected_pattern;
 pub(crate) use cert::{CaArgs, CertCommand, IssueArgs, RevokeArgs};
-pub(crate) use config_file::{config_folder, state_folder};
+pub(crate) use channels::ChannelsArgs;
+pub(crate) use config_file::{ConfigFile, config_folder, default_path, state_folder};
 pub(crate) use dashboard::{DashboardArgs, PageArgs, TopologyArgs};
 pub(crate) use directory::{ResolverCommand, ServeArgs, Shape};
 pub(crate) use duration::{duration_text, parse_duration};
+pub(crate) use file_syntax::{check_file, text_of_file};
 pub(crate) use files::{ReceiveFilesArgs, SendFileArgs};
 pub(crate) use general::Global;
 pub(crate) use groups::{Action, BACKLOG_MAX, ConsumeArgs, GroupArgs, GroupsArgs, StartAt};
+pub(crate) use init::InitArgs;
 pub(crate) use layers::{Layer, Settings, is_switch, load};
 pub(crate) use mesh::PASSWORD_OVERLAP;
 pub(crate) use mesh::{MeshOptions, Preset};
-pub(crate) use mesh_choice::{admits, with_ticket};
+pub(crate) use mesh_choice::{admits, mesh_of, with_ticket};
 pub(crate) use messages::{ID_MAX, PublishArgs, SubscribeArgs};
 pub(crate) use mqtt::{MqttArgs, MqttOptions, MqttPlan};
 pub(crate) use operands::{Doubt, NO_MESH, Payload, Resolved, WithoutPayload, channel_hint};
+pub(crate) use origins::Origins;
 pub(crate) use permissions::{
     CreateArgs, EnrollArgs, ExpelArgs, ReinstateArgs, RenewArgs, RightsArgs, SetRightsArgs,
 };
@@ -79,11 +89,11 @@ password security, over QUIC";
 const EXAMPLES: &str = "\
 Try it:
   peerchannel demo                                   a whole mesh in this process
-  peerchannel key passphrase > kitchen.pass          generate a strong password
-  chmod 600 kitchen.pass
-  peerchannel chat kitchen --name ann --password-file kitchen.pass
-  peerchannel chat kitchen --name bob --password-file kitchen.pass     (another terminal or machine)
-  peerchannel create --help                          give each member its own rights instead
+  peerchannel init home --invite laptop              create a mesh, and print the line that joins it
+  peerchannel sub -c chat                            on one machine
+  peerchannel pub -c chat hello                      on the other
+  peerchannel send-file --invite ./photos            send a folder to anybody, without a mesh
+  peerchannel chat kitchen --name ann --ask-password     a mesh with a password needs no setup
 
 Exit status: 0 success; 1 failure, including an unusable file, address or password; 2 an invalid command
 line, environment variable or configuration file; 130 a second Ctrl-C or SIGTERM, which exits at once.
@@ -112,6 +122,8 @@ pub(crate) struct Cli {
 pub(crate) enum Command {
     /// Run a whole mesh in this process and verify every delivery
     Demo(DemoArgs),
+    /// Set up this machine: create a mesh or join one, write the configuration, and start a service
+    Init(InitArgs),
     /// Chat: full screen on a terminal, plain lines when piped
     Chat(ChatArgs),
     /// Publish a message, a file or the lines of stdin, and wait for acknowledgement
@@ -141,6 +153,8 @@ pub(crate) enum Command {
     ReceiveFiles(ReceiveFilesArgs),
     /// Run a node controlled by JSON lines, for scripts and tests
     Node(NodeArgs),
+    /// List the channels that have messages, with their counts, sizes and last activity
+    Channels(ChannelsArgs),
     /// List the members of a mesh
     Members(MembersArgs),
     /// Show a node's links, addresses, resolvers and counters
@@ -213,6 +227,8 @@ impl Command {
             | Self::Archive(ArchiveArgs { mesh, options, .. })
             | Self::ReceiveFiles(ReceiveFilesArgs { mesh, options, .. })
             | Self::Node(NodeArgs { mesh, options, .. })
+            | Self::Init(InitArgs { mesh, options, .. })
+            | Self::Channels(ChannelsArgs { look: LookArgs { mesh, options, .. }, .. })
             | Self::Members(MembersArgs { look: LookArgs { mesh, options, .. }, .. })
             | Self::Status(StatusArgs { look: LookArgs { mesh, options, .. }, .. })
             | Self::Topology(TopologyArgs { mesh, options, .. })
@@ -306,6 +322,7 @@ One JSON object per line, events on stdout, commands on stdin:
   {\"cmd\":\"consume\",\"channel\":\"c\",\"group\":\"g\"}  {\"cmd\":\"stop_consuming\",\"group\":\"g\"}
   {\"cmd\":\"ack\",\"job\":1}  {\"cmd\":\"fail\",\"job\":1,\"reason\":\"text\"}  {\"cmd\":\"release\",\"job\":1}
   {\"cmd\":\"group\",\"action\":\"pause\",\"group\":\"g\"}
+  {\"cmd\":\"channels\",\"pattern\":\"sensors/#\"}
   {\"cmd\":\"groups\"}  {\"cmd\":\"members\"}  {\"cmd\":\"stats\"}  {\"cmd\":\"refresh\"}  {\"cmd\":\"leave\"}
   {\"cmd\":\"metadata\",\"payload\":\"out for lunch\"}  {\"cmd\":\"suspend\"}  {\"cmd\":\"resume\"}
   {\"cmd\":\"ban\",\"node\":\"NODE\",\"lasts_ms\":3600000}  {\"cmd\":\"unban\",\"node\":\"NODE\"}  {\"cmd\":\"bans\"}
@@ -402,6 +419,8 @@ mesh name. It contains no secret: the holder still needs the mesh password.
 
 With --admit or --uses, the ticket is a secret: it admits its holder to a password mesh until it expires or
 is revoked. Pass it with `--ticket-file FILE`.
+
+While no member is running, a ticket needs a directory in --resolver, or --uses.
 
 In a mesh made with `peerchannel create`, --name and rights give a single-use ticket that enrolls a member of
 that name. This command waits for it. --lifetime is then that of its certificate, which renews itself while

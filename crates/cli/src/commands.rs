@@ -3,6 +3,7 @@
 mod archive;
 mod bars;
 mod cert;
+mod channels;
 mod chat;
 mod config;
 mod consume;
@@ -12,6 +13,7 @@ mod doctor;
 mod expel;
 mod files;
 mod groups;
+mod init;
 mod invite;
 mod key;
 mod manual;
@@ -55,6 +57,7 @@ pub(crate) async fn run(command: Command, settings: &Settings) -> Result<(), Fai
     }
     match command {
         Command::Demo(args) => demo::run(&args, stop).await,
+        Command::Init(args) => Box::pin(init::run(args, settings, stop)).await,
         Command::Chat(args) => chat::run(args, settings, stop).await,
         Command::Publish(args) => publish::run(args, settings, stop).await,
         Command::Subscribe(args) => subscribe::run(args, settings, stop).await,
@@ -65,9 +68,10 @@ pub(crate) async fn run(command: Command, settings: &Settings) -> Result<(), Fai
         Command::Group(args) => groups::manage(args, settings, stop).await,
         Command::Archive(args) => archive::run(args, settings, stop).await,
         Command::Store(command) => store::run(command, stop).await,
-        Command::SendFile(args) => files::send(args, settings, stop).await,
+        Command::SendFile(args) => Box::pin(files::send(args, settings, stop)).await,
         Command::ReceiveFiles(args) => files::receive(args, settings, stop).await,
         Command::Node(args) => Box::pin(node::run(args, settings, stop)).await,
+        Command::Channels(args) => channels::run(args, settings, stop).await,
         Command::Members(args) => status::members(args, settings, stop).await,
         Command::Status(args) => status::status(args, settings, stop).await,
         Command::Topology(args) => topology::run(args, settings, stop).await,
@@ -98,6 +102,7 @@ const fn has_metrics(command: &Command) -> bool {
     !matches!(
         command,
         Command::Demo(_)
+            | Command::Init(_)
             | Command::Create(_)
             | Command::Key(_)
             | Command::Cert(_)

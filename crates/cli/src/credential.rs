@@ -9,6 +9,7 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
+use data_encoding::HEXLOWER;
 use peerchannel::{CertificateFiles, Ticket};
 use zeroize::Zeroizing;
 
@@ -93,7 +94,8 @@ fn missing(mesh: &str, options: &MeshOptions) -> String {
     format!(
         "joining {mesh:?} needs a credential: --password-file FILE, --password-env VAR or --ask-password; \
          --ca, --cert and --key for a certificate mesh; an admitting --ticket-file; a --member-file from \
-         `peerchannel create` or `peerchannel enroll`; or --open for a mesh that anyone can join by name"
+         `peerchannel create` or `peerchannel enroll`; or --open for a mesh that anyone can join by name. \
+         `peerchannel init` sets up a machine once, so that commands need none of these"
     )
 }
 
@@ -105,6 +107,9 @@ fn tickets(options: &MeshOptions) -> impl Iterator<Item = Ticket> {
 
 /// Reads the password from the configured source.
 async fn password(mesh: &str, options: &MeshOptions, stop: &mut Stop) -> Result<Zeroizing<String>, Failure> {
+    if options.has_random_password {
+        return Ok(Zeroizing::new(HEXLOWER.encode(&rand::random::<[u8; 16]>())));
+    }
     if let Some(path) = &options.password_file {
         return private_file::read("--password-file", path);
     }

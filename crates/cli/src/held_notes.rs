@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 /// Time for which a node may be offline before its connection notes are printed (a guess). It allows a few
 /// dials.
-const GRACE: Duration = Duration::from_secs(3);
+const GRACE: Duration = Duration::from_secs(2);
 
 /// Maximum number of held notes (a guess). A further one releases them all.
 const HELD_MAX: usize = 64;

@@ -75,7 +75,13 @@ fn read_lines(source: impl BufRead, max: usize, mut take: impl FnMut(InputLine) 
         let end = chunk.iter().position(|byte| *byte == b'\n' || (*byte == b'\r' && cr_ends_lines));
         let part = &chunk[..end.unwrap_or(chunk.len())];
         // Allow one extra byte for the CR of a CRLF.
-        too_long |= line.len() + part.len() > max.saturating_add(1);
+        if !too_long && line.len() + part.len() > max.saturating_add(1) {
+            too_long = true;
+            // The line may never end.
+            if !take(InputLine::TooLong) {
+                return Ok(());
+            }
+        }
         if !too_long {
             line.extend_from_slice(part);
         }
@@ -85,8 +91,9 @@ fn read_lines(source: impl BufRead, max: usize, mut take: impl FnMut(InputLine) 
         if end.is_some() || at_end {
             let mut line = std::mem::take(&mut line);
             line.pop_if(|last| *last == b'\r');
-            let too_long = std::mem::take(&mut too_long) || line.len() > max;
-            if !take(if too_long { InputLine::TooLong } else { InputLine::Bytes(line) }) || at_end {
+            let is_reported = std::mem::take(&mut too_long);
+            let line = if line.len() > max { InputLine::TooLong } else { InputLine::Bytes(line) };
+            if !(is_reported || take(line)) || at_end {
                 return Ok(());
             }
         }
@@ -142,6 +149,20 @@ mod tests {
                     assert_eq!(read(saved, buffer).unwrap(), expected, "{saved:?} in chunks of {buffer}");
                 }
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn line_is_reported_as_too_long_before_it_ends() {
+        let endless = io::repeat(b'x').take(100).chain(Unreadable);
+        assert_eq!(lines_of(endless, 5).recv().await, Some(InputLine::TooLong));
+    }
+
+    struct Unreadable;
+
+    impl io::Read for Unreadable {
+        fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+            Err(io::Error::other("the rest of the line was read"))
         }
     }
 

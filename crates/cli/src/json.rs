@@ -4,6 +4,7 @@
 //! field, and the `documented` tests check it against this file. Reasons are the machine-readable codes in
 //! `words`; the human-readable text is in `detail`.
 
+mod channels;
 #[cfg(test)]
 mod documented;
 mod groups;
@@ -30,6 +31,7 @@ use serde_json::Value;
 use stats::StatsLine;
 use words::{certificate_word, member_loss_word, neighbor_loss_cause, neighbor_loss_word, refusal_word};
 
+pub(crate) use channels::ChannelsLine;
 pub(crate) use groups::GroupLine;
 pub(crate) use message::{Attributes, headers_text};
 pub(crate) use mqtt::MqttLine;

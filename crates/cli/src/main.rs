@@ -39,7 +39,7 @@ use std::process::ExitCode;
 
 use tracing_subscriber::EnvFilter;
 
-use crate::args::{Cli, Command};
+use crate::args::{Cli, Command, Origins, Settings};
 use crate::failure::Failure;
 
 /// The default log filter.
@@ -47,19 +47,28 @@ pub(crate) const LOG_DEFAULT: &str = "warn";
 
 fn main() -> ExitCode {
     let cli = Cli::from_process();
-    match run(cli) {
+    let settings = match args::load(&cli) {
+        Ok(settings) => settings,
+        Err(failure) => return report(&failure, &Origins::default()),
+    };
+    let origins = Origins::new(&cli, &settings);
+    match run(cli, &settings) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            if !matches!(failure, Failure::Interrupted) {
-                output::tell(&format!("error: {failure}"));
-            }
-            ExitCode::from(failure.status())
-        }
+        Err(failure) => report(&failure, &origins),
     }
 }
 
-fn run(cli: Cli) -> Result<(), Failure> {
-    let settings = args::load(&cli)?;
+fn report(failure: &Failure, origins: &Origins) -> ExitCode {
+    if !matches!(failure, Failure::Interrupted) {
+        output::tell(&format!("error: {failure}"));
+        for note in origins.notes(&failure.to_string()) {
+            output::tell(&note);
+        }
+    }
+    ExitCode::from(failure.status())
+}
+
+fn run(cli: Cli, settings: &Settings) -> Result<(), Failure> {
     // Logging to the terminal would garble the full-screen chat.
     let on_screen = matches!(&cli.command, Command::Chat(chat) if commands::is_full_screen(chat));
     if !(on_screen && std::io::stderr().is_terminal()) {
@@ -71,7 +80,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         .enable_all()
         .build()
         .map_err(|error| Failure::runtime(format!("cannot start: {error}")))?;
-    let result = runtime.block_on(commands::run(cli.command, &settings));
+    let result = runtime.block_on(commands::run(cli.command, settings));
     // Do not wait for threads that read stdin, which cannot be cancelled.
     runtime.shutdown_background();
     result

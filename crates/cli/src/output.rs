@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use crate::failure::Failure;
+use crate::printable::abridged;
 
 /// Maximum number of lines queued for stdout (a guess).
 const LINES_MAX: usize = 1024;
@@ -150,8 +151,16 @@ pub(crate) fn write_all(bytes: &[u8]) -> Result<(), Failure> {
 
 /// Prints a line to stderr. Write errors are ignored, because a command's result must not depend on stderr.
 pub(crate) fn tell(text: &str) {
+    let text = abridged(text);
     let mut stderr = io::stderr().lock();
     let _ = stderr.write_all(text.as_bytes()).and_then(|()| stderr.write_all(b"\n"));
+}
+
+/// Prints each line to stderr.
+pub(crate) fn tell_all(lines: impl IntoIterator<Item = String>) {
+    for line in lines {
+        tell(&line);
+    }
 }
 
 #[cfg(test)]

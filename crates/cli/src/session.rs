@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use crate::args::{Keep, MeshOptions, NO_MESH, Preset, Settings, channel_hint, tuning, with_ticket};
 use crate::credential::{self, Credential, Secret};
 use crate::failure::{Failure, with_causes};
-use crate::output::tell;
+use crate::output::{tell, tell_all};
 use crate::password_file::PasswordFile;
 use crate::signals::Stop;
 use crate::{metrics, private_file};
@@ -272,7 +272,13 @@ async fn prepare(
     stop: &mut Stop,
 ) -> Result<Join, Failure> {
     MeshName::new(mesh).map_err(|error| Failure::usage(format!("mesh name {mesh:?}: {error}")))?;
+    if options.store.as_ref().is_some_and(|folder| folder.to_string_lossy().contains("://")) {
+        return Err(Failure::usage(
+            "--store (-s) takes a folder, not a URL; there is no server, and --resolver HOST:PORT names a member",
+        ));
+    }
     let mut join = Mesh::join(mesh).config(checked_config(&options)?);
+    let resolvers = resolvers(&options, settings);
     // A configured name is for the user's other meshes too, so it does not contradict a member file.
     let has_member_file = options.member_file.is_some();
     let configured = if has_member_file { settings.complete(MeshOptions::default()).name } else { None };
@@ -324,9 +330,8 @@ async fn prepare(
             let store = forgotten.fold(store, |store, id| store.forget_archive(id.0));
             let store =
                 options.require_archive.into_iter().fold(store, |store, it| store.require_archive(it.0));
-            for note in options.keep.iter().filter_map(Keep::note) {
-                tell(&note);
-            }
+            tell_all(options.keep.iter().filter_map(Keep::note));
+            tell_all(options.keep.iter().filter_map(Keep::warning));
             let rules = options.keep.into_iter();
             join = join.store_with(rules.fold(store, |store, rule| store.keep(rule.pattern, rule.limits)));
         }
@@ -355,10 +360,28 @@ async fn prepare(
     for address in options.advertise {
         join = join.advertise(address);
     }
-    for uri in options.resolver {
+    for uri in resolvers {
         join = join.resolver(uri);
     }
     Ok(join)
+}
+
+/// Returns the resolvers of the options, and the address of this machine's service.
+fn resolvers(options: &MeshOptions, settings: &Settings) -> Vec<String> {
+    let mut resolvers = options.resolver.clone();
+    let Some(service) = settings.service_address() else { return resolvers };
+    // Any resolver replaces the library's defaults.
+    if resolvers.is_empty() {
+        resolvers.push("lan".to_owned());
+        resolvers.extend(contacts(options).map(|ticket| format!("ticket:{ticket}")));
+    }
+    resolvers.push(format!("static:{service}"));
+    resolvers
+}
+
+/// Returns the ticket in the member file, which lists the members and directories that were known at enrollment.
+pub(crate) fn contacts(options: &MeshOptions) -> Option<Ticket> {
+    MemberCredential::load(options.member_file.as_deref()?).ok()?.contacts()?.parse().ok()
 }
 
 /// Makes a command that ends by itself receive only the channels that it reads, unless the user's tuning says otherwise.

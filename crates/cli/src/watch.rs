@@ -1,6 +1,8 @@
 //! Monitoring of a mesh while a command waits. Connection problems are printed, and permanent ones make the
 //! command fail.
 
+use std::convert::Infallible;
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use peerchannel::{Events, Mesh, MeshEvent, ResolverInfo};
@@ -14,17 +16,53 @@ use crate::output::tell;
 use crate::refusals::{RefusalTracker, own_expulsion};
 use crate::session::hint;
 
+/// Delay before a command says why it may have found no member. By then, a lookup on the LAN has finished.
+pub(crate) const EARLY_NOTE: Duration = Duration::from_secs(2);
+
 /// Prints connection problems to stderr. Returns only if this node's credential is refused, or if no member
 /// is found within `alone_timeout`; `None` waits indefinitely.
 pub(crate) async fn watch(mesh: &Mesh, events: Events, alone_timeout: Option<Duration>) -> Failure {
-    watch_with(mesh, events, alone_timeout, Printer(None)).await
+    tokio::select! {
+        failure = watch_with(mesh, events, alone_timeout, Printer(None)) => failure,
+        never = explain_solitude(mesh) => match never {},
+    }
+}
+
+/// Like [`watch`], for a command that is often the first member of its mesh.
+pub(crate) async fn watch_as_first(mesh: &Mesh, events: Events) -> Failure {
+    watch_with(mesh, events, None, Printer(None)).await
 }
 
 /// Like [`watch`], for a command that scripts run. It prints a connection problem only if the node stays
 /// offline, or is offline when the command ends.
 pub(crate) async fn watch_quietly(mesh: &Mesh, events: Events, alone_timeout: Option<Duration>) -> Failure {
     let printer = Printer(Some(HeldNotes::new(Instant::now(), mesh.is_online())));
-    watch_with(mesh, events, alone_timeout, printer).await
+    tokio::select! {
+        failure = watch_with(mesh, events, alone_timeout, printer) => failure,
+        never = explain_solitude(mesh) => match never {},
+    }
+}
+
+/// Prints the likely cause if no member is found soon after the join.
+async fn explain_solitude(mesh: &Mesh) -> Infallible {
+    if timeout(EARLY_NOTE, mesh.wait_online()).await.is_err() {
+        let mut resolvers = mesh.status().await.map(|status| status.resolvers).unwrap_or_default();
+        resolvers.retain(|resolver| !is_discovery_disabled(resolver));
+        let names: Vec<_> = resolvers.iter().map(|resolver| resolver.resolver.as_str()).collect();
+        let (names, name) = (names.join(", "), mesh.mesh_name().as_str());
+        if resolvers.is_empty() || resolvers.iter().any(|resolver| resolver.error.is_some()) {
+            // The node waits to be dialed, or the resolver's failure has been printed.
+        } else if resolvers.iter().all(|resolver| resolver.found == Some(0)) {
+            tell(&format!(
+                "note: no other member of {name:?} is known to {names}, so this one is waiting; if one is running, \
+                 check that the mesh name and the kind of credential are the same, or give its --resolver HOST:PORT"
+            ));
+        } else if std::io::stderr().is_terminal() {
+            // A slow join is no cause for output in a script.
+            tell(&format!("note: no member of {name:?} has answered yet; resolvers: {names}"));
+        }
+    }
+    std::future::pending().await
 }
 
 async fn watch_with(

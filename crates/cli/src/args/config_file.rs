@@ -65,7 +65,7 @@ impl fmt::Display for ConfigFile {
 }
 
 /// Returns the path of the default file, or `None` if the user has no home folder.
-pub(super) fn default_path() -> Option<PathBuf> {
+pub(crate) fn default_path() -> Option<PathBuf> {
     Some(config_folder()?.join("config.toml"))
 }
 

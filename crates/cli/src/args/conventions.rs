@@ -37,7 +37,7 @@ const OF_ARCHIVE: [&str; 2] = ["store", "keep"];
 pub(super) fn command(command: Command) -> Command {
     let name = command.get_name().to_owned();
     let is_own = |long: &str| match name.as_str() {
-        "archive" => OF_ARCHIVE.contains(&long),
+        "archive" | "init" => OF_ARCHIVE.contains(&long),
         "mqtt" => long.starts_with("mqtt-") || ["mosquitto-conf", "store"].contains(&long),
         _ => false,
     };

@@ -45,7 +45,7 @@ pub(super) fn restrict(
 }
 
 /// Returns the options that describe the user and the machine's network, and so apply to every mesh.
-fn of_machine(file: MeshOptions) -> MeshOptions {
+pub(super) fn of_machine(file: MeshOptions) -> MeshOptions {
     MeshOptions {
         name: file.name,
         listen: file.listen,

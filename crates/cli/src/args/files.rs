@@ -21,9 +21,14 @@ is followed. Inside a folder, relative links that stay inside it are kept; other
 are skipped with a warning.
 
 The first argument is the MESH. To send to the configured mesh, begin it with ./, ../ or /.
-With --mesh or --ticket-file, no MESH is needed.
+With --mesh, --ticket-file or --invite, no MESH is needed.
+
+With --invite, the two sides share a temporary mesh. The printed command works for --count receivers, while
+this one runs and for at most a day. Between different networks, it needs a directory in --resolver or in the
+configuration.
 
 Examples:
+  peerchannel send-file --invite photos
   peerchannel send-file ./*.jpg          (with a configured mesh and credential)
   peerchannel send-file kitchen film.mp4 --password-file kitchen.pass
   peerchannel send-file --ticket-file kitchen.ticket photos/ notes.txt
@@ -36,6 +41,9 @@ pub(crate) struct SendFileArgs {
     /// The files and folders to send
     #[arg(value_name = "FILE")]
     rest: Vec<PathBuf>,
+    /// Send to somebody outside any mesh: print a single-use command that receives the files
+    #[arg(long, conflicts_with_all = ["to", "mesh_name", "ticket_file", "credential", "ca", "cert", "key"])]
+    pub(crate) invite: bool,
     /// Send only to this member, by name or node id
     #[arg(long, value_name = "MEMBER", conflicts_with = "count")]
     pub(crate) to: Option<String>,
@@ -58,7 +66,9 @@ impl SendFileArgs {
     pub(crate) fn mesh(&self) -> Option<&str> {
         let first = self.first.as_ref()?.to_str()?;
         let is_name = matches!(Path::new(first).components().next(), Some(Component::Normal(_)) | None);
-        (is_name && self.options.mesh_name.is_none() && self.options.ticket_file.is_none()).then_some(first)
+        let is_named_otherwise =
+            self.invite || self.options.mesh_name.is_some() || self.options.ticket_file.is_some();
+        (is_name && !is_named_otherwise).then_some(first)
     }
 
     /// Splits the operands into the mesh and the files. With `--mesh` all are files, and with `--ticket-file`
@@ -72,14 +82,23 @@ impl SendFileArgs {
     ) -> Result<(Option<String>, Vec<PathBuf>), Failure> {
         let no_file = || Failure::usage("name the file to send");
         let first = self.first.as_ref().ok_or_else(no_file)?;
-        let is_file =
-            self.options.mesh_name.is_some() || (self.options.ticket_file.is_some() && self.rest.is_empty());
+        let is_file = self.invite
+            || self.options.mesh_name.is_some()
+            || (self.options.ticket_file.is_some() && self.rest.is_empty());
         let mesh = match first.to_str() {
             Some(mesh) if !is_file => is_mesh(mesh)?.then_some(mesh),
             _ => None,
         };
-        if mesh.is_some() && self.rest.is_empty() {
-            return Err(no_file());
+        if let Some(mesh) = mesh
+            && self.rest.is_empty()
+        {
+            if !Path::new(mesh).exists() {
+                return Err(no_file());
+            }
+            return Err(Failure::usage(format!(
+                "name the file to send after the mesh: {mesh:?} is taken as the mesh; to send it to a configured mesh, \
+                 begin it with ./, and to send it to anybody else, add --invite"
+            )));
         }
         let file = mesh.is_none().then(|| PathBuf::from(first));
         Ok((mesh.map(str::to_owned), file.into_iter().chain(self.rest.iter().cloned()).collect()))

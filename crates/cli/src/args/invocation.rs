@@ -6,20 +6,33 @@ use clap::error::ErrorKind;
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
 
 use super::operands::{Placement, channel_hint};
-use super::{Cli, Command};
+use super::{Cli, Command, habits};
 use crate::output::tell;
+use crate::printable::abridged;
 
 impl Cli {
     /// Parses the process's arguments. Prints the help or an error and exits, if they ask for that.
     pub(crate) fn from_process() -> Self {
         let words: Vec<OsString> = std::env::args_os().collect();
         Self::from_words(&words).unwrap_or_else(|error| {
+            let texts: Vec<String> =
+                words.iter().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
             if error.kind() == ErrorKind::MissingRequiredArgument
-                && let Some(hint) = words.iter().find_map(|word| channel_hint(word.to_str()?))
+                && let Some(hint) = texts.iter().find_map(|word| channel_hint(word))
             {
                 tell(&hint);
+                error.exit();
             }
-            error.exit()
+            let advice = habits::advice(&texts, &error);
+            let text = error.to_string();
+            match advice {
+                // The line has `-h HOST`, so the user has not asked for help.
+                Some(advice) if !error.use_stderr() => tell(&format!("error: {advice}")),
+                Some(advice) => tell(&format!("{text}\nhint: {advice}")),
+                None if error.use_stderr() && abridged(&text) != text => tell(&text),
+                None => error.exit(),
+            }
+            std::process::exit(2)
         })
     }
 
@@ -28,7 +41,10 @@ impl Cli {
         let mut cli = Self::from_arg_matches(&matches)?;
         if let Some((_, matches)) = matches.subcommand() {
             match &mut cli.command {
-                Command::Publish(args) => args.operands.placement = placement(words, matches),
+                Command::Publish(args) => {
+                    args.operands.placement = placement(words, matches);
+                    args.operands.has_short_mesh_flag = words.iter().any(|word| word == "-m");
+                }
                 Command::Request(args) => args.operands.placement = placement(words, matches),
                 _ => {}
             }

@@ -6,28 +6,21 @@
 //! the source.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::File;
-use std::path::Path;
+use std::net::SocketAddr;
 
 use clap::{Arg, ArgAction, CommandFactory as _, Parser};
-use peerchannel::Text;
 use peerchannel::options::{parse_duration, parse_size};
 use serde::Serialize;
-use toml::{Table, Value};
 
 use super::config_file::{ConfigFile, default_path};
 use super::duration::parse_bool;
+use super::file_syntax::{self, FileOptions};
 use super::general::General;
 use super::mesh::MeshOptions;
-use super::paths::resolve_beside_config;
-use super::tuning::suggestions;
-use super::unknown_key::unknown_key;
-use super::{Cli, default_file};
-use crate::args::tuning::{KEYS, Tuned};
+use super::service::{self, Claim};
+use super::{Cli, Command, default_file};
 use crate::failure::Failure;
-
-/// Maximum size of a configuration file, in bytes: a thousand times what the options need.
-const FILE_BYTES_MAX: usize = 1 << 20;
+use crate::output::tell;
 
 /// The prefix of all environment variables that set options.
 const PREFIX: &str = "PEERCHANNEL_";
@@ -42,6 +35,26 @@ pub(crate) struct Layer {
     #[command(flatten)]
     #[serde(flatten)]
     pub(crate) mesh: MeshOptions,
+}
+
+impl Layer {
+    /// Fills the unset options from the lower-precedence layer `lower`.
+    pub(crate) fn over(self, lower: Self) -> Self {
+        Self { general: self.general.over(lower.general), mesh: self.mesh.over(lower.mesh) }
+    }
+
+    /// Returns the options that are set, as the keys and values of a configuration file.
+    pub(crate) fn to_table(&self) -> Result<toml::Table, Failure> {
+        let mut table = toml::Table::try_from(self)
+            .map_err(|error| Failure::usage(format!("cannot serialize the configuration: {error}")))?;
+        table.retain(|key, value| match value {
+            // These credential flags are mutually exclusive, so omit the unset ones.
+            toml::Value::Boolean(set) => *set || !matches!(key, "open" | "ask-password"),
+            toml::Value::Array(items) => !items.is_empty(),
+            _ => true,
+        });
+        Ok(table)
+    }
 }
 
 /// The configuration from all sources, except for the subcommand's own options.
@@ -59,6 +72,8 @@ pub(crate) struct Settings {
     is_open_in_file: bool,
     variables: Layer,
     file: Layer,
+    /// The file's options that belong to this machine's service, unless this command is that service.
+    pub(crate) service: Layer,
 }
 
 impl Settings {
@@ -81,6 +96,30 @@ impl Settings {
             ("variable", self.variables.clone()),
             ("file", self.file.clone()),
         ]
+    }
+
+    /// Returns the address of this machine's service, if it is a member of the command's mesh.
+    pub(crate) fn service_address(&self) -> Option<SocketAddr> {
+        if self.other_mesh.is_some() {
+            return None;
+        }
+        service::local_address(self.service.mesh.listen?)
+    }
+
+    /// Returns the settings for a temporary mesh: those that describe the machine, and the directories.
+    pub(crate) fn without_mesh(&self) -> Self {
+        let reduce = |layer: &Layer| {
+            let mut mesh = default_file::of_machine(layer.mesh.clone());
+            mesh.resolver.clone_from(&layer.mesh.resolver);
+            mesh.resolver.retain(|uri| uri.starts_with("service:"));
+            Layer { general: layer.general.clone(), mesh }
+        };
+        Self {
+            variables: reduce(&self.variables),
+            file: reduce(&self.file),
+            service: Layer::default(),
+            ..self.clone()
+        }
     }
 
     /// Returns the sentence to append to an error about a missing credential, or an empty string.
@@ -122,11 +161,16 @@ pub(crate) fn load(cli: &Cli) -> Result<Settings, Failure> {
     let variables = from_variables(|name| std::env::var_os(name))?;
     // A command that joins no mesh must work whatever the default file holds.
     let mesh = cli.command.mesh();
-    let config_file = ConfigFile::choose(&cli.global, mesh.and(default_path()))?;
-    let mut file = match &config_file {
-        ConfigFile::Named(path) => from_named_file(path)?,
-        ConfigFile::Default(path) => from_default_file(path)?,
-        ConfigFile::Missing(_) | ConfigFile::None => Layer::default(),
+    let config_file = match ConfigFile::choose(&cli.global, mesh.and(default_path()))? {
+        ConfigFile::Named(path) if matches!(cli.command, Command::Init(_)) && !path.exists() => {
+            ConfigFile::Missing(path)
+        }
+        config_file => config_file,
+    };
+    let FileOptions { shared: mut file, mut service } = match &config_file {
+        ConfigFile::Named(path) => file_syntax::from_named_file(path)?,
+        ConfigFile::Default(path) => file_syntax::from_default_file(path)?,
+        ConfigFile::Missing(_) | ConfigFile::None => FileOptions::default(),
     };
     let is_open = file.mesh.open;
     let other_mesh = match (&config_file, mesh) {
@@ -135,18 +179,39 @@ pub(crate) fn load(cli: &Cli) -> Result<Settings, Failure> {
         }
         _ => None,
     };
+    if other_mesh.is_some() {
+        service = Layer::default();
+    }
+    if let Some((_, options)) = mesh {
+        let given = options.clone().over(variables.mesh.clone());
+        share(Claim::of(&cli.command, &file.mesh), &given, &mut file, &mut service);
+    }
     let is_open_in_file = is_open && other_mesh.is_none();
     let flags = cli.global.general.clone();
     let general = flags.clone().over(variables.general.clone()).over(file.general.clone());
-    Ok(Settings { general, flags, config_file, other_mesh, is_open_in_file, variables, file })
+    Ok(Settings { general, flags, config_file, other_mesh, is_open_in_file, variables, file, service })
 }
 
-/// Returns the error message for an unknown key of the file, which may be an option's or one of `[tuning]`.
-fn unknown_in_file(key: &str) -> String {
-    let options = Layer::command();
-    let options = options.get_arguments().filter(|argument| !argument.is_hide_set());
-    let names = options.filter_map(|argument| argument.get_long()).map(|name| (name, name.to_owned()));
-    unknown_key(key, names.chain(suggestions()))
+/// Moves options between `file`, which the command uses, and `service`. `given` override the file.
+fn share(claim: Claim, given: &MeshOptions, file: &mut Layer, service: &mut Layer) {
+    match claim {
+        Claim::Service => {
+            *file = std::mem::take(service).over(std::mem::take(file));
+            return;
+        }
+        Claim::Always => return,
+        Claim::Never => {}
+        Claim::Briefly | Claim::IfFree => {
+            let Some(key) = service::key_in_use(&file.mesh, given) else { return };
+            if claim == Claim::IfFree {
+                tell(&format!(
+                    "note: another process has the `{key}` of the configuration file, so this command joins beside \
+                     it, without the file's store, identity and port"
+                ));
+            }
+        }
+    }
+    *service = std::mem::take(service).over(service::take_exclusive(file));
 }
 
 fn from_variables(variable: impl Fn(&str) -> Option<OsString>) -> Result<Layer, Failure> {
@@ -154,9 +219,7 @@ fn from_variables(variable: impl Fn(&str) -> Option<OsString>) -> Result<Layer, 
     for argument in Layer::command().get_arguments() {
         // The variable PEERCHANNEL_PASSWORD is a credential, not an option.
         let Some(option) = argument.get_long().filter(|option| *option != "password") else { continue };
-        // PEERCHANNEL_STORE is the database of `resolver serve`.
-        let word = if option == "store" { "message-store" } else { option };
-        let name = format!("{PREFIX}{}", word.to_uppercase().replace('-', "_"));
+        let name = variable_name(option);
         let Some(value) = variable(&name).filter(|value| !value.is_empty()) else { continue };
         let typed = match argument.get_action() {
             _ if is_switch(argument) => flag(
@@ -179,6 +242,13 @@ fn from_variables(variable: impl Fn(&str) -> Option<OsString>) -> Result<Layer, 
     parse(&all).map_err(|why| Failure::usage(format!("variables {PREFIX}*: {why}")))
 }
 
+/// Returns the environment variable of an option.
+pub(super) fn variable_name(option: &str) -> String {
+    // PEERCHANNEL_STORE is the database of `resolver serve`.
+    let word = if option == "store" { "message-store" } else { option };
+    format!("{PREFIX}{}", word.to_uppercase().replace('-', "_"))
+}
+
 /// Splits a list at white space, except inside a duration or size such as `age=2 weeks`.
 fn items(text: &str) -> Vec<String> {
     let mut items: Vec<String> = Vec::new();
@@ -196,114 +266,13 @@ fn items(text: &str) -> Vec<String> {
     items
 }
 
-fn from_default_file(path: &Path) -> Result<Layer, Failure> {
-    let fault = |why: String| file_failure(path, &format!("{why} (--no-config skips this file)"));
-    let file = open(path).map_err(fault)?;
-    #[cfg(unix)]
-    default_file::check_owner(&file).map_err(fault)?;
-    let mut layer = read(&file).map_err(fault)?;
-    default_file::warn_if_exposed(path, &file, &layer.mesh);
-    // The file applies in every working directory, so its paths must not depend on that.
-    for named in layer.mesh.paths_mut() {
-        *named = path.with_file_name(&named);
-    }
-    Ok(layer)
-}
-
-fn from_named_file(path: &Path) -> Result<Layer, Failure> {
-    let mut layer = open(path).and_then(|file| read(&file)).map_err(|why| file_failure(path, &why))?;
-    for named in layer.mesh.paths_mut() {
-        resolve_beside_config(path, named);
-    }
-    Ok(layer)
-}
-
-fn file_failure(path: &Path, why: &str) -> Failure {
-    Failure::usage(format!("config file {}: {why}", path.display()))
-}
-
-fn open(path: &Path) -> Result<File, String> {
-    File::open(path).map_err(|error| format!("cannot read it: {error}"))
-}
-
-fn read(file: &File) -> Result<Layer, String> {
-    let text = Text::read(file, FILE_BYTES_MAX).map_err(|error| format!("cannot read it: {error}"))?;
-    parse_file(text.as_str())
-}
-
-fn parse_file(text: &str) -> Result<Layer, String> {
-    let table: Table = text.parse().map_err(|error| syntax_error(text, &error))?;
-    let command = Layer::command();
-    let mut all = Vec::new();
-    for (key, value) in &table {
-        let known = |argument: &&Arg| argument.get_long() == Some(&key.replace('_', "-"));
-        let argument = command.get_arguments().find(known).ok_or_else(|| unknown_in_file(key))?;
-        let option = argument.get_long().unwrap_or_default();
-        let typed = match (argument.get_action(), value) {
-            (_, Value::Boolean(set)) if is_switch(argument) => flag(argument, option, *set),
-            _ if is_switch(argument) => return Err(format!("{key} must be true or false")),
-            (ArgAction::Append, Value::Array(items)) => items
-                .iter()
-                .map(|item| Ok(option_of(option, &scalar(key, item)?)))
-                .collect::<Result<_, String>>()?,
-            (ArgAction::Append, Value::Table(items)) if option == "tuning" => items
-                .iter()
-                .map(|(name, value)| Ok(option_of(option, OsStr::new(&number(name, value)?))))
-                .collect::<Result<_, String>>()
-                .map_err(|why| format!("table [tuning]: {why}"))?,
-            (_, value) => vec![option_of(option, &scalar(key, value)?)],
-        };
-        parse(&typed).map_err(|why| format!("{key}: {why}"))?;
-        all.extend(typed);
-    }
-    parse(&all)
-}
-
-/// Returns the TOML parser's message, with a hint for common mistakes that it does not explain.
-fn syntax_error(text: &str, error: &toml::de::Error) -> String {
-    let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or(text);
-    let line = text.lines().nth(before.matches('\n').count()).unwrap_or_default();
-    if line.contains(['\u{2018}', '\u{2019}', '\u{201c}', '\u{201d}', '\u{201e}']) {
-        format!("{error}replace the typographic quotes with straight ones")
-    } else if line.contains('\u{a0}') {
-        format!("{error}replace the no-break spaces in this line with ordinary ones")
-    } else if line.contains('\\') {
-        format!("{error}write a Windows path in single quotes, as in 'C:\\Users\\ann'")
-    } else {
-        error.to_string()
-    }
-}
-
-/// Validates an entry of the `[tuning]` table and converts it to `KEY=VALUE`.
-fn number(name: &str, value: &Value) -> Result<String, String> {
-    let value = match value {
-        Value::Boolean(on) => on.to_string(),
-        Value::Float(seconds) => seconds.to_string(),
-        value => scalar(name, value)?.to_string_lossy().into_owned(),
-    };
-    if !KEYS.iter().any(|key| key.name == name.replace('-', "_")) {
-        return Err(unknown_in_file(name));
-    }
-    let typed = format!("{name}={value}");
-    typed.parse::<Tuned>().map(|_| typed)
-}
-
-/// Converts a TOML string or integer to argument text.
-fn scalar(key: &str, value: &Value) -> Result<OsString, String> {
-    match value {
-        Value::String(text) => Ok(text.into()),
-        Value::Integer(number) => Ok(number.to_string().into()),
-        _ => Err(format!("{key} must be a string or an integer, found {}", value.type_str())),
-    }
-}
-
 /// Returns whether an option is a boolean switch.
 pub(crate) fn is_switch(argument: &Arg) -> bool {
     let names = argument.get_value_names().unwrap_or_default();
     matches!(argument.get_action(), ArgAction::SetTrue) || names.iter().any(|name| name == "BOOL")
 }
 
-fn flag(argument: &Arg, option: &str, set: bool) -> Vec<OsString> {
+pub(super) fn flag(argument: &Arg, option: &str, set: bool) -> Vec<OsString> {
     match argument.get_action() {
         // Only credentials use `SetTrue`, and setting one to false selects nothing.
         ArgAction::SetTrue if !set => Vec::new(),
@@ -312,7 +281,7 @@ fn flag(argument: &Arg, option: &str, set: bool) -> Vec<OsString> {
     }
 }
 
-fn option_of(option: &str, value: &OsStr) -> OsString {
+pub(super) fn option_of(option: &str, value: &OsStr) -> OsString {
     let mut typed = OsString::from(format!("--{option}="));
     typed.push(value);
     typed
@@ -320,7 +289,7 @@ fn option_of(option: &str, value: &OsStr) -> OsString {
 
 /// Parses command-line arguments into a `Layer` of options. On failure, returns the first line of clap's
 /// error message, without its prefix.
-fn parse(typed: &[OsString]) -> Result<Layer, String> {
+pub(super) fn parse(typed: &[OsString]) -> Result<Layer, String> {
     Layer::try_parse_from(typed).map_err(|error| {
         let text = error.to_string();
         let first = text.lines().next().unwrap_or_default();
@@ -370,44 +339,5 @@ mod tests {
         assert!(text.contains("PEERCHANNEL_LISTEN") && text.contains("port 7"), "{text}");
         let text = variables(&[("PEERCHANNEL_ECHO", "maybe")]).unwrap_err().to_string();
         assert!(text.contains("PEERCHANNEL_ECHO=maybe"), "{text}");
-    }
-
-    #[test]
-    fn config_file_sets_options_and_tuning() {
-        let text = "name = \"ann\"\nresolver = [\"lan\"]\nmin_neighbors = 2\necho = true\n\
-                    [tuning]\nmax_message = 1000\n";
-        let layer = parse_file(text).unwrap();
-        assert_eq!(layer.mesh.name.as_deref(), Some("ann"));
-        assert_eq!((layer.mesh.min_neighbors, layer.mesh.echo), (Some(2), Some(true)));
-        assert_eq!(layer.mesh.tuning, ["max_message=1000".parse().unwrap()]);
-    }
-
-    #[test]
-    fn config_file_error_names_the_key_and_suggests_a_fix() {
-        for (text, part) in [
-            ("nmae = \"x\"", "unknown key \"nmae\": did you mean name?"),
-            ("passwordfile = \"x\"", "did you mean password-file?"),
-            ("password = \"x\"", "passwords are not accepted"),
-            ("resolvers = [\"lan\"]", "did you mean resolver?"),
-            ("max_message = 1", "did you mean max_message in the table [tuning]?"),
-            ("[tunning]", "did you mean tuning?"),
-            (
-                "[tuning]\nmax_mesage = 1",
-                "table [tuning]: unknown key \"max_mesage\": did you mean max_message",
-            ),
-            ("[tuning]\nslow_after = \"soon\"", "slow_after is \"soon\": expected a time"),
-            ("[tuning]\ntrees = 7", "expected true or false"),
-            ("listen = \"x\"", "listen: invalid value 'x'"),
-            ("echo = 1", "echo must be true or false"),
-            ("name = 1.5", "name must be a string or an integer, found float"),
-            ("name = ", "line 1"),
-            ("name =\u{a0}'ann'", "no-break spaces"),
-            ("name = \u{201c}ann\u{201d}", "typographic quotes"),
-            ("identity = \"C:\\Users\"", "single quotes"),
-            ("open = true\nask_password = true", "cannot be used with"),
-        ] {
-            let error = parse_file(text).unwrap_err();
-            assert!(error.contains(part), "{text}: {error}");
-        }
     }
 }

@@ -43,6 +43,10 @@ pub(crate) struct MeshOptions {
     #[arg(skip)]
     #[serde(skip)]
     pub(crate) default_name: Option<&'static str>,
+    /// Whether the command makes up a password, for a temporary mesh that others join by ticket.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(crate) has_random_password: bool,
     /// How long the command waits for a store that another process is using.
     #[arg(skip)]
     #[serde(skip)]
@@ -454,6 +458,7 @@ impl MeshOptions {
             || self.password_file.is_some()
             || self.password_env.is_some()
             || self.ask_password
+            || self.has_random_password
             || self.open
     }
 }

@@ -3,7 +3,7 @@
 use peerchannel::{MeshName, Ticket};
 
 /// Returns the normalized name of the mesh that a name or ticket stands for.
-pub(super) fn mesh_of(text: &str) -> Option<MeshName> {
+pub(crate) fn mesh_of(text: &str) -> Option<MeshName> {
     match text.parse::<Ticket>() {
         Ok(ticket) => Some(ticket.facts().mesh.normalized()),
         Err(_) => MeshName::new(text).ok().map(|name| name.normalized()),

@@ -21,7 +21,8 @@ use crate::printable::shell_word;
 
 /// The error message for a command that needs a mesh and has none.
 pub(crate) const NO_MESH: &str = "no mesh is named: give MESH as the first argument, --mesh or --ticket-file, \
-                                  or set PEERCHANNEL_MESH or `mesh` in the configuration file";
+                                  or set PEERCHANNEL_MESH or `mesh` in the configuration file, as `peerchannel init` \
+                                  does";
 
 /// The positional arguments as typed.
 #[derive(Debug, Args)]
@@ -37,6 +38,9 @@ pub(crate) struct Operands {
     file: Option<PathBuf>,
     #[arg(skip)]
     pub(super) placement: Placement,
+    /// Whether the mesh is given with `-m`, which is the message in `mosquitto_pub`.
+    #[arg(skip)]
+    pub(super) has_short_mesh_flag: bool,
 }
 
 /// Where the first operand stands on the command line.
@@ -56,6 +60,8 @@ pub(super) enum Placement {
 pub(crate) enum WithoutPayload {
     /// It waits for lines from the terminal.
     WaitsForTyping,
+    /// Its input is a device such as `/dev/null`.
+    ReadsDevice,
     /// It reads redirected input, or needs none.
     Proceeds,
 }
@@ -78,6 +84,8 @@ pub(crate) enum Doubt {
     MayBeMessage,
     /// It is taken as the message, because it follows `-c CHANNEL`.
     MayBeMesh,
+    /// There is no operand, and the value of `-m` is taken as the mesh. No note has been printed.
+    MeshMayBeMessage,
 }
 
 /// The meaning of the operands.
@@ -116,6 +124,9 @@ impl Operands {
             (Some(_), Some(_)) => {
                 return Err(Failure::usage("with --mesh, give only MESSAGE; quote one of several words"));
             }
+            (Some(mesh), None) if self.has_short_mesh_flag => {
+                self.check_short_mesh_flag(mesh, options, settings, without_payload)?
+            }
             (Some(_), None) => None,
             (None, _) => {
                 let configured = complete.mesh_name.as_deref().and_then(mesh_of);
@@ -146,6 +157,41 @@ impl Operands {
     /// Returns whether nothing but the first operand could be the payload.
     const fn is_single(&self) -> bool {
         self.second.is_none() && self.file.is_none()
+    }
+
+    /// Checks whether the value of `-m` may have been meant as the message.
+    fn check_short_mesh_flag(
+        &self,
+        mesh: &str,
+        options: &MeshOptions,
+        settings: &Settings,
+        without_payload: WithoutPayload,
+    ) -> Result<Option<Doubt>, Failure> {
+        let configured = settings.complete(MeshOptions::default()).mesh_name.as_deref().and_then(mesh_of);
+        let is_configured = |word: &str| configured.as_ref().is_some_and(|mesh| names(word, mesh));
+        if is_configured(mesh) || mesh.parse::<Ticket>().is_ok() || self.file.is_some() {
+            return Ok(None);
+        }
+        let operand = self.first.as_ref().map(|word| word.to_string_lossy());
+        let advice = format!(
+            "-m names the mesh, not the message: to send {mesh:?}, write -c CHANNEL {0}; if it is the mesh, write \
+             --mesh {0}",
+            shell_word(mesh)
+        );
+        // A script that publishes to a second mesh gives that mesh's credential.
+        let is_unlikely = configured.is_some() && !options.has_credential() && !options.has_certificate();
+        match operand {
+            Some(operand) if is_configured(&operand) => Err(Failure::usage(advice)),
+            Some(_) => Ok(None),
+            None if is_unlikely && without_payload == WithoutPayload::WaitsForTyping => {
+                Err(Failure::usage(advice))
+            }
+            None if is_unlikely || without_payload != WithoutPayload::Proceeds => {
+                tell(&format!("note: {advice}"));
+                Ok(Some(Doubt::MayBeMessage))
+            }
+            None => Ok(Some(Doubt::MeshMayBeMessage)),
+        }
     }
 
     /// Checks whether the user may have meant the first operand otherwise than the rule reads it. Returns a

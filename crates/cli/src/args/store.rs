@@ -2,7 +2,9 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
+use indicatif::BinaryBytes;
 use peerchannel::channel::Channels;
 use peerchannel::{ChannelPattern, Limits, PatternError, StoreId};
 use serde::{Serialize, Serializer};
@@ -58,6 +60,39 @@ pub(crate) struct Keep {
 }
 
 impl Keep {
+    /// Returns one sentence for each of an archive's rules.
+    pub(crate) fn describe_all(rules: &[Self]) -> Vec<String> {
+        if rules.is_empty() {
+            return vec![format!("keeps every channel {}", limits_text(Limits::default()))];
+        }
+        let describe = |rule: &Self| {
+            let channels = match rule.pattern.as_str() {
+                "#" => "every channel".to_owned(),
+                name if !rule.pattern.has_wildcards() => format!("the channel {name:?}"),
+                pattern => format!("the channels that match {pattern:?}"),
+            };
+            format!("keeps {channels} {}", limits_text(rule.limits))
+        };
+        let mut lines: Vec<String> = rules.iter().map(describe).collect();
+        if !rules.iter().any(|rule| matches!(rule.pattern.as_str(), "#" | "*" | "**" | ">")) {
+            lines.push("keeps no other channel".to_owned());
+        }
+        lines
+    }
+
+    /// Returns a warning if the age is in `m`, which may have been meant as months.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let age = self.text.split(',').find_map(|limit| limit.trim().strip_prefix("age="))?.trim();
+        let months: u32 =
+            age.strip_suffix('m')?.trim().parse().ok().filter(|count| (1..=24).contains(count))?;
+        Some(format!(
+            "warning: --keep {:?} deletes messages after {}; write age={}d for months, or age={months}min to confirm",
+            self.text,
+            age_text(self.limits.age_max()?),
+            months * 30
+        ))
+    }
+
     /// Returns a note if a limit has no name, because the text could also be a channel name with a comma.
     pub(crate) fn note(&self) -> Option<String> {
         let named = with_limit_names(&self.text);
@@ -91,6 +126,26 @@ impl FromStr for Keep {
         }
         let pattern = rest.trim().parse().map_err(|error: PatternError| error.to_string())?;
         Ok(Self { pattern, limits, text: text.to_owned() })
+    }
+}
+
+fn limits_text(limits: Limits) -> String {
+    let size = BinaryBytes(limits.bytes_max());
+    match limits.age_max() {
+        Some(age) => format!("for {}, up to {size}", age_text(age)),
+        None => format!("without an age limit, up to {size}"),
+    }
+}
+
+/// Writes a time in words, in the largest unit that divides it.
+fn age_text(age: Duration) -> String {
+    let units = [(86_400_000, "day"), (3_600_000, "hour"), (60_000, "minute"), (1000, "second")];
+    let millis = age.as_millis();
+    let (length, unit) =
+        units.into_iter().find(|(length, _)| millis.is_multiple_of(*length)).unwrap_or((1, "millisecond"));
+    match millis / length {
+        1 => format!("1 {unit}"),
+        count => format!("{count} {unit}s"),
     }
 }
 
@@ -131,9 +186,22 @@ impl Serialize for Keep {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
+
+    #[test]
+    fn rules_are_stated_in_words() {
+        let rules = ["sensors/#,age=1m".parse::<Keep>().unwrap(), "orders,bytes=1GiB".parse().unwrap()];
+        let expected = [
+            "keeps the channels that match \"sensors/#\" for 1 minute, up to 10.00 GiB",
+            "keeps the channel \"orders\" without an age limit, up to 1.00 GiB",
+            "keeps no other channel",
+        ];
+        assert_eq!(Keep::describe_all(&rules), expected);
+        assert!(rules[0].warning().unwrap().contains("write age=30d"));
+        for plain in ["a,age=1min", "a,age=30m", "a,age=1h30m"] {
+            assert_eq!(plain.parse::<Keep>().unwrap().warning(), None, "{plain}");
+        }
+    }
 
     #[test]
     fn keep_option_is_parsed_into_a_pattern_and_limits() {

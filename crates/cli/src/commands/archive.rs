@@ -1,16 +1,17 @@
 //! The `archive` command, which runs a member that only stores messages on disk and serves them.
 
-use crate::args::{ArchiveArgs, Settings};
+use crate::args::{ArchiveArgs, Keep, Settings};
 use crate::failure::Failure;
 use crate::output::say;
 use crate::printable::printable;
 use crate::session;
 use crate::signals::Stop;
-use crate::watch::watch;
+use crate::watch::watch_as_first;
 
 /// Runs until a signal, or until the mesh refuses the credential.
 pub(super) async fn run(args: ArchiveArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
-    let Some(folder) = settings.complete(args.options.clone()).store else {
+    let options = settings.complete(args.options.clone());
+    let Some(folder) = options.store else {
         return Err(Failure::usage("an archive needs a folder: give --store DIR"));
     };
     let Some(mesh) = session::join(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {
@@ -26,9 +27,11 @@ pub(super) async fn run(args: ArchiveArgs, settings: &Settings, mut stop: Stop) 
         usage.archive_bytes,
         mesh.local_address()
     ))?;
+    // A supervisor may read only the first line.
+    let _ = say(&Keep::describe_all(&options.keep).join("\n"));
     let result = tokio::select! {
         () = stop.requested() => Ok(()),
-        failure = watch(&mesh, events, None) => Err(failure),
+        failure = watch_as_first(&mesh, events) => Err(failure),
     };
     // Messages that no other member takes custody of are already on disk.
     mesh.leave().await;

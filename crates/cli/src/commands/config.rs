@@ -9,7 +9,7 @@ use toml::{Table, Value};
 
 use crate::LOG_DEFAULT;
 use crate::args::tuning::KEYS;
-use crate::args::{ConfigCommand, Layer, MeshOptions, Settings, admits, is_switch};
+use crate::args::{ConfigCommand, Layer, MeshOptions, Settings, admits, is_switch, service};
 use crate::failure::Failure;
 use crate::output::say;
 use crate::session;
@@ -23,6 +23,8 @@ const HEAD: &str = "\
 # Each commented-out key shows its default, or a placeholder in capitals.
 # Options override variables (PEERCHANNEL_NAME for name), which override this file.
 # `peerchannel config show` prints the effective configuration and the source of each value.
+# Write service.store, service.keep, service.identity and service.listen to reserve those keys
+# for `archive` and `mqtt`.
 ";
 
 /// Runs a `config` subcommand.
@@ -104,6 +106,9 @@ fn shown(options: MeshOptions, settings: &Settings) -> Result<String, Failure> {
         let source = tables.iter().find(|(_, table)| table.get(&key) == Some(&value));
         text += &line(&key, &value.to_string(), source.map_or("default", |(source, _)| *source));
     }
+    for (key, value) in table(&settings.service)? {
+        text += &line(&format!("{}.{key}", service::TABLE), &value.to_string(), "file");
+    }
     text += "\n[tuning]\n";
     for key in KEYS {
         let value = key.value(&config);
@@ -137,15 +142,7 @@ fn table(layer: &Layer) -> Result<Table, Failure> {
             "ticket:(redacted)".clone_into(text);
         }
     }
-    let mut table = Table::try_from(&layer)
-        .map_err(|error| Failure::usage(format!("cannot serialize the configuration: {error}")))?;
-    table.retain(|key, value| match value {
-        // These credential flags are mutually exclusive, so omit the unset ones.
-        Value::Boolean(set) => *set || !matches!(key, "open" | "ask-password"),
-        Value::Array(items) => !items.is_empty(),
-        _ => true,
-    });
-    Ok(table)
+    layer.to_table()
 }
 
 #[cfg(test)]

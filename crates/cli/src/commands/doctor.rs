@@ -5,9 +5,10 @@ mod mesh;
 mod network;
 mod proxy;
 
-use crate::args::{DoctorArgs, Settings};
+use crate::args::{DoctorArgs, Settings, mesh_of};
 use crate::failure::Failure;
 use crate::output::say;
+use crate::session::hint;
 use crate::signals::Stop;
 
 /// The result of a check.
@@ -60,7 +61,11 @@ pub(super) async fn run(args: DoctorArgs, settings: &Settings, mut stop: Stop) -
     // A configured mesh is not joined unless the command line names it.
     let name = args.mesh.or_else(|| args.options.mesh_name.clone());
     if name.is_none() && args.options.ticket_file.is_none() {
-        tell("mesh", Finding::Ok("not checked: `peerchannel doctor MESH --ask-password` checks one".into()))?;
+        let advice = match options.mesh_name.as_deref().and_then(mesh_of) {
+            Some(mesh) => format!("`{}` checks the configured one", hint::command("doctor", &mesh)),
+            None => "`peerchannel doctor MESH --ask-password` checks one".to_owned(),
+        };
+        tell("mesh", Finding::Ok(format!("not checked: {advice}")))?;
     } else {
         let findings =
             mesh::examine(name.as_deref(), args.options, settings, args.timeout, &mut stop).await?;

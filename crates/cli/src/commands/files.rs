@@ -1,6 +1,7 @@
 //! The `send-file` and `receive-files` commands.
 
 mod deliveries;
+mod guest;
 mod receive;
 mod send;
 

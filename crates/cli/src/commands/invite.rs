@@ -6,8 +6,8 @@ use std::num::NonZeroU32;
 use std::path::Path;
 use std::time::Duration;
 
-use peerchannel::{Events, Mesh, MeshEvent};
-use tokio::time::{Instant, timeout_at};
+use peerchannel::{Events, Mesh, MeshEvent, ResolverInfo};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::args::{ADMIT_LIFETIME_MAX, InviteArgs, Settings};
 use crate::commands::status;
@@ -19,11 +19,17 @@ use crate::session;
 use crate::signals::Stop;
 
 /// Default lifetime of an admitting ticket.
-const ADMIT_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
+pub(super) const ADMIT_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How long `invite --uses` waits for the last admitted newcomer to become its neighbor before it exits. The
 /// newcomer needs that link to learn of the other members.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Interval at which `invite` checks whether its resolvers have answered.
+const POLL: Duration = Duration::from_millis(100);
+
+/// How a directory's description in the status begins.
+const DIRECTORY: &str = "directory";
 
 /// Runs `invite`, which creates or revokes a ticket. It first joins the mesh briefly, so that a new ticket
 /// can name live nodes.
@@ -46,9 +52,11 @@ pub(super) async fn run(args: InviteArgs, settings: &Settings, mut stop: Stop) -
     let lifetime = args.lifetime;
     let out = args.out.as_deref();
     let work = async {
-        // Wait for other members. Otherwise the ticket would name only this short-lived process, and its
-        // holders would be left without peers.
-        status::found(&mesh, args.timeout).await?;
+        if revoked.is_some() {
+            status::found(&mesh, args.timeout).await?;
+        } else {
+            find_members(&mesh, args.timeout, args.uses.is_some()).await?;
+        }
         if let Some(uses) = args.uses {
             return admit_newcomers(&mesh, events, lifetime.unwrap_or(ADMIT_LIFETIME), uses, out).await;
         }
@@ -73,6 +81,59 @@ pub(super) async fn run(args: InviteArgs, settings: &Settings, mut stop: Stop) -
     result
 }
 
+/// Waits for other members, so that the ticket names them. Without any, it must lead to a directory, or this process
+/// must stay to admit its holders.
+async fn find_members(mesh: &Mesh, time_limit: Duration, stays: bool) -> Result<(), Failure> {
+    let can_be_first =
+        async || stays || directories(mesh).await.iter().any(|it| it.error.is_none() && it.found.is_some());
+    let is_first = async {
+        loop {
+            sleep(POLL).await;
+            let resolvers = mesh.status().await.map(|status| status.resolvers).unwrap_or_default();
+            if resolvers.iter().all(|resolver| resolver.found == Some(0)) && can_be_first().await {
+                return;
+            }
+        }
+    };
+    let began = Instant::now();
+    let found = tokio::select! {
+        found = status::found(mesh, time_limit) => found,
+        () = is_first, if !mesh.is_online() => Ok(()),
+    };
+    match found {
+        // A refusal fails before the time limit. A directory may list members that have crashed.
+        Err(failure) if began.elapsed() < time_limit => return Err(failure),
+        Err(failure) if !can_be_first().await => {
+            return Err(Failure::runtime(format!(
+                "{failure}\n  a ticket must lead to a member that stays or to a directory: start a member first, such \
+                 as `chat` or `archive`, or give --resolver service:..., or --uses 1"
+            )));
+        }
+        _ => {}
+    }
+    if !mesh.is_online() {
+        tell("note: no other member is running, so the ticket's holder will be the first");
+    }
+    Ok(())
+}
+
+async fn directories(mesh: &Mesh) -> Vec<ResolverInfo> {
+    let mut resolvers = mesh.status().await.map(|status| status.resolvers).unwrap_or_default();
+    resolvers.retain(|resolver| resolver.resolver.starts_with(DIRECTORY));
+    resolvers
+}
+
+/// Warns if a new ticket that names only this node lacks the relay through which it could be reached behind a NAT.
+pub(super) async fn warn_if_unreachable(mesh: &Mesh) {
+    let Ok(status) = mesh.status().await else { return };
+    if status.relays.iter().any(|relay| !relay.is_member) {
+        return;
+    }
+    if let Some(error) = directories(mesh).await.into_iter().find_map(|directory| directory.error) {
+        tell(&format!("warning: behind a NAT, the ticket works only on this machine's network: {error}"));
+    }
+}
+
 /// Issues a limited-use ticket whose holders only this process can admit, and runs until the ticket is used
 /// up.
 async fn admit_newcomers(
@@ -90,7 +151,9 @@ async fn admit_newcomers(
              ticket: use --admit, a directory service, or a publicly reachable machine",
         );
     }
-    output_ticket(&mesh.admit_by_ticket(lifetime, Some(uses)).await.map_err(fault)?, out)?;
+    let ticket = mesh.admit_by_ticket(lifetime, Some(uses)).await.map_err(fault)?;
+    warn_if_unreachable(mesh).await;
+    output_ticket(&ticket, out)?;
     tell(&format!(
         "note: waiting for {uses} to join; the ticket is valid only while this command runs (Ctrl-C ends it)"
     ));
@@ -124,6 +187,6 @@ fn output_ticket(ticket: &str, out: Option<&Path>) -> Result<(), Failure> {
     }
 }
 
-fn fault(error: impl std::error::Error) -> Failure {
+pub(super) fn fault(error: impl std::error::Error) -> Failure {
     Failure::runtime(with_causes(&error))
 }

@@ -14,7 +14,7 @@ use crate::json::MqttLine;
 use crate::output::{say, tell};
 use crate::session;
 use crate::signals::Stop;
-use crate::watch::watch;
+use crate::watch::watch_as_first;
 
 /// The default member name of the command's node.
 const NAME: &str = "mqtt";
@@ -44,7 +44,7 @@ pub(super) async fn run(args: MqttArgs, settings: &Settings, mut stop: Stop) -> 
     let Some(broker) = start(&mesh, plan.options, &mut stop).await? else { return Ok(()) };
     let mut result = tokio::select! {
         () = stop.requested() => Ok(()),
-        failure = watch(&mesh, events, None) => Err(failure),
+        failure = watch_as_first(&mesh, events) => Err(failure),
         result = report(&mesh, &broker, args.json) => result,
     };
     if args.json {

@@ -334,6 +334,10 @@ impl Node {
                 let run = command.run(self.mesh.clone(), self.lines.clone(), reference.clone());
                 self.spawn_query(reference, run).await?;
             }
+            Command::Channels(channels) => {
+                let list = super::channels::list_as_json(self.mesh.clone(), channels, reference.clone());
+                self.spawn_query(reference, list).await?;
+            }
             Command::Direct { to, payload } => self.direct(reference, to, payload).await?,
             Command::Members => match (self.mesh.members().await, self.mesh.size().await) {
                 (Ok(members), Ok(size)) => self.say(Line::members(reference, &members, size)).await?,

@@ -1,10 +1,11 @@
 //! `create` and `enroll`, which write the member files of a mesh with rights.
 
 use std::io::{ErrorKind, IsTerminal as _};
+use std::path::Path;
 
 use peerchannel::channel::{Channels, PatternHint};
 use peerchannel::error::IssueError;
-use peerchannel::security::create_sealed_mesh;
+use peerchannel::security::{MemberCredential, create_sealed_mesh};
 use peerchannel::{ChannelPattern, Error, MeshName, Ticket};
 
 use crate::args::{CreateArgs, EnrollArgs, Settings};
@@ -18,7 +19,7 @@ use crate::session::{self, hint};
 use crate::signals::Stop;
 
 /// The default name of a mesh's owner.
-const OWNER: &str = "owner";
+pub(super) const OWNER: &str = "owner";
 
 /// Maximum length of a ticket on stdin, in bytes.
 const TICKET_LINE_MAX: usize = 64 * 1024;
@@ -35,25 +36,8 @@ pub(super) fn create(args: CreateArgs, settings: &Settings) -> Result<(), Failur
     let mesh = session::mesh_name(args.mesh.as_deref(), &options)?;
     let name =
         MeshName::new(&mesh).map_err(|error| Failure::usage(format!("mesh name {mesh:?}: {error}")))?;
-    let owner = options.name.as_deref().unwrap_or(OWNER);
-    // A pattern in another tool's syntax would leave its channels in plain text for good.
-    if let Some(hint) = args.seal.iter().find_map(|it| PatternHint::of(&Channels::Matching(it.clone()))) {
-        return Err(Failure::usage(format!("--seal: {hint}")));
-    }
-    let sealed = args.seal.iter().cloned();
-    let credential = create_sealed_mesh(&mesh, owner, sealed).map_err(|error| match error {
-        Error::Issue(error @ IssueError::TooManySealed) => Failure::usage(format!("--seal: {error}")),
-        error => Failure::usage(format!("--name {owner:?}: {}", with_causes(&error))),
-    })?;
     let path = options.member_file.map_or_else(|| default_member_file(&name), Ok)?;
-    credential.save_new(&path).map_err(|error| {
-        Failure::runtime(match error.kind() {
-            ErrorKind::AlreadyExists => {
-                format!("{} exists: choose another mesh name, or another --member-file", path.display())
-            }
-            _ => format!("cannot write {}: {error}", path.display()),
-        })
-    })?;
+    let credential = create_member_file(&mesh, options.name.as_deref().unwrap_or(OWNER), &args.seal, &path)?;
     say(&path.display().to_string())?;
     tell(&sealed_note(credential.sealed_channels().patterns()));
     let file = if is_named { format!(" --member-file {}", shell_word(&path)) } else { String::new() };
@@ -61,6 +45,32 @@ pub(super) fn create(args: CreateArgs, settings: &Settings) -> Result<(), Failur
         hint::for_others("invite", &name, &format!("{file} --name NAME --publish PATTERN --read PATTERN"));
     tell(&format!("this file controls the mesh: keep it secret, and back it up\nadd a member with: {next}"));
     Ok(())
+}
+
+/// Creates a mesh, and saves its owner's credential in a new file.
+pub(super) fn create_member_file(
+    mesh: &str,
+    owner: &str,
+    seal: &[ChannelPattern],
+    path: &Path,
+) -> Result<MemberCredential, Failure> {
+    // A pattern in another tool's syntax would leave its channels in plain text for good.
+    if let Some(hint) = seal.iter().find_map(|it| PatternHint::of(&Channels::Matching(it.clone()))) {
+        return Err(Failure::usage(format!("--seal: {hint}")));
+    }
+    let credential = create_sealed_mesh(mesh, owner, seal.iter().cloned()).map_err(|error| match error {
+        Error::Issue(error @ IssueError::TooManySealed) => Failure::usage(format!("--seal: {error}")),
+        error => Failure::usage(format!("--name {owner:?}: {}", with_causes(&error))),
+    })?;
+    credential.save_new(path).map_err(|error| {
+        Failure::runtime(match error.kind() {
+            ErrorKind::AlreadyExists => {
+                format!("{} exists: choose another mesh name, or another --member-file", path.display())
+            }
+            _ => format!("cannot write {}: {error}", path.display()),
+        })
+    })?;
+    Ok(credential)
 }
 
 fn sealed_note(patterns: &[ChannelPattern]) -> String {
@@ -118,6 +128,7 @@ async fn line_of_stdin() -> Result<String, Failure> {
     match input::lines(TICKET_LINE_MAX).recv().await {
         Some(InputLine::Bytes(line)) => Ok(String::from_utf8_lossy(&line).into_owned()),
         Some(InputLine::Failed(why)) => Err(Failure::runtime(why)),
-        Some(InputLine::TooLong) | None => Err(Failure::usage("stdin has no ticket: give it as an argument")),
+        Some(InputLine::TooLong) => Err(Failure::usage("the first line of stdin is too long to be a ticket")),
+        None => Err(Failure::usage("stdin has no ticket: give it as an argument")),
     }
 }

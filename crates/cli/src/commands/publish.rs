@@ -1,6 +1,7 @@
 //! `publish`: publishes an argument, a file or the lines of stdin, and waits until a custodian has
 //! acknowledged every message.
 
+mod archives;
 mod outbox;
 mod template;
 mod turns;
@@ -24,7 +25,7 @@ use self::turns::Turns;
 use crate::args::{Archived, Doubt, PublishArgs, Resolved, Settings, WithoutPayload};
 use crate::failure::Failure;
 use crate::input::{self, InputLine, unread};
-use crate::output::say;
+use crate::output::{say, tell};
 use crate::signals::Stop;
 use crate::watch::watch_quietly;
 use crate::{payload, session};
@@ -53,6 +54,8 @@ pub(super) async fn run(mut args: PublishArgs, settings: &Settings, mut stop: St
     let flag = if options.outbox.is_some() { "--outbox" } else { "--store" };
     let without_payload = if std::io::stdin().is_terminal() {
         WithoutPayload::WaitsForTyping
+    } else if unread::is_device() {
+        WithoutPayload::ReadsDevice
     } else {
         WithoutPayload::Proceeds
     };
@@ -125,8 +128,14 @@ pub(super) async fn run(mut args: PublishArgs, settings: &Settings, mut stop: St
             why = work => why,
             () = stop.requested() => Some("stopped".to_owned()),
             failure = watch_quietly(&mesh, events, Some(args.timeout)) => Some(failure.to_string()),
+            never = archives::explain_shortage(&mesh, &args.channel, stored) => match never {},
         }
     };
+    if doubt == Some(Doubt::MeshMayBeMessage) && ledger.read == 0 && inherited == 0 {
+        tell(
+            "note: -m names the mesh, not the message, which is an argument as in `peerchannel pub -c chat hello`",
+        );
+    }
     ledger.was_online |= mesh.is_online();
     // Collect the receipts before leaving, which ends them.
     ledger.settle();

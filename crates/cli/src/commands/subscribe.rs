@@ -2,9 +2,13 @@
 
 mod checkpoint;
 mod cursor_file;
+mod empty;
 mod format;
 mod selection;
 
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use peerchannel::security::Rights;
@@ -17,7 +21,7 @@ use self::selection::{Merged, Selection};
 use crate::args::{Settings, SubscribeArgs};
 use crate::failure::Failure;
 use crate::losses::{DRAIN_TIMEOUT, Losses};
-use crate::output::{Closed, Lines, tell};
+use crate::output::{Closed, Lines, tell, tell_all};
 use crate::session;
 use crate::signals::Stop;
 use crate::watch::{no_member_text, watch, watch_quietly};
@@ -34,6 +38,9 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long the exit may be delayed by a round of catch-up that is about to end (a guess).
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time without a message after which a subscriber that has asked for history checks whether there is any (a guess).
+const SILENCE: Duration = Duration::from_millis(1500);
 
 /// Prints messages until `--count` is reached, `--until-caught-up` is satisfied, `--timeout` expires or a
 /// signal arrives.
@@ -76,8 +83,10 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     session::require(&mesh, may_read).await?;
     let subscription = begin(&mesh, &selections, start, checkpoint.as_ref(), goal).await?;
     let (lines, written) = Lines::stdout();
+    let has_printed = Arc::new(AtomicBool::new(false));
     let mut printer = Printer {
         lines: lines.clone(),
+        has_printed: has_printed.clone(),
         format,
         printed: 0,
         subscription,
@@ -85,6 +94,21 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
         unwritten: None,
         goal,
         losses: if args.raw { Losses::unthrottled() } else { Losses::default() },
+    };
+    // A reader that resumes from a cursor has run before, and usually finds nothing.
+    let explained_start =
+        if printer.checkpoint.is_some() || start == Some(Start::Last(0)) { None } else { start };
+    let explain_silence = async {
+        if let Some(start) = explained_start
+            && !goal.is_catching_up
+            && mesh.wait_members().await.is_ok()
+        {
+            tokio::time::sleep(SILENCE).await;
+            if !has_printed.load(Ordering::Relaxed) {
+                tell_all(empty::notes(&mesh, &selections, start).await);
+            }
+        }
+        std::future::pending::<Infallible>().await
     };
     let mut timed_out = false;
     let mut stopped = false;
@@ -107,6 +131,7 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     };
     let mut read = tokio::select! {
         read = work => read,
+        never = explain_silence => match never {},
         () = stop.requested() => { stopped = true; Ok(()) }
         failure = watching => { refused = Some(failure); Ok(()) }
         () = lines.closed() => Err(Ended::Closed),
@@ -129,6 +154,12 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     let has_caught_up = read.is_ok() && refused.is_none() && !timed_out && !stopped && goal.is_catching_up;
     if printed == 0 && reads_all && has_caught_up && !args.patterns.is_empty() {
         tell("note: no message in the history matches --match, whose wildcards are + and #");
+    }
+    if let Some(start) = explained_start
+        && printed == 0
+        && has_caught_up
+    {
+        tell_all(empty::notes(&mesh, &selections, start).await);
     }
     if has_caught_up && complete.is_ok() && !has_archive(&mesh, &selections) {
         tell("note: no archive was found, so only the messages in the members' memory were read");
@@ -239,6 +270,8 @@ struct Printer {
     lines: Lines,
     format: Format,
     printed: u64,
+    // For the note about an empty history, which waits beside the printer.
+    has_printed: Arc<AtomicBool>,
     subscription: Merged,
     checkpoint: Option<SavedCursors>,
     // Output taken from the subscription but not yet queued for stdout.
@@ -267,6 +300,7 @@ impl Printer {
                 continue;
             }
             self.printed += u64::from(matches!(incoming, Incoming::Message(_)));
+            self.has_printed.store(self.printed > 0, Ordering::Relaxed);
             self.losses.note(&incoming);
             self.unwritten = self.format.bytes(incoming);
         }

@@ -20,7 +20,7 @@ use crate::failure::{Failure, with_causes};
 use crate::output::{say, tell};
 use crate::session;
 use crate::signals::Stop;
-use crate::watch::watch;
+use crate::watch::watch_as_first;
 
 /// The default member name of the command's node.
 const NAME: &str = "web";
@@ -54,7 +54,7 @@ pub(super) async fn run(args: WebArgs, settings: &Settings, mut stop: Stop) -> R
     let events = mesh.events();
     let result = tokio::select! {
         () = stop.requested() => Ok(()),
-        failure = watch(&mesh, events, None) => Err(failure),
+        failure = watch_as_first(&mesh, events) => Err(failure),
         result = print_links(&mesh, access, args.no_qr) => result,
     };
     session::leave(&mesh).await;

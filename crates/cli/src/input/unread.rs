@@ -10,6 +10,21 @@ pub(crate) async fn is_empty() -> bool {
     tokio::task::spawn_blocking(peek).await.unwrap_or(false)
 }
 
+/// Returns whether stdin is a character device, such as a terminal or `/dev/null`.
+#[cfg(unix)]
+pub(crate) fn is_device() -> bool {
+    use std::os::fd::AsFd as _;
+    use std::os::unix::fs::FileTypeExt as _;
+
+    let metadata = io::stdin().as_fd().try_clone_to_owned().and_then(|fd| std::fs::File::from(fd).metadata());
+    metadata.is_ok_and(|metadata| metadata.file_type().is_char_device())
+}
+
+#[cfg(not(unix))]
+pub(crate) const fn is_device() -> bool {
+    false
+}
+
 /// Warns if data was piped into a command that sends its argument instead. Never blocks.
 pub(crate) fn warn_if_piped() {
     if has_own_piped_data().unwrap_or(false) {

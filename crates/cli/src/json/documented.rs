@@ -271,12 +271,13 @@ fn every_event_is_documented_with_its_fields() {
     let others = requests.iter().map(RequestLine::text).chain(groups.iter().map(GroupLine::text));
     let others = others.chain(MqttLine::samples().map(|line| line.text()));
     let others = others.chain(PermissionLine::samples().map(|line| line.text()));
+    let others = others.chain([ChannelsLine::sample().text()]);
     for line in lines().iter().map(Line::text).chain(others) {
         let line: Value = serde_json::from_str(&line).unwrap();
         let event = line["event"].as_str().unwrap().to_owned();
         written.entry(event).or_default().extend(names(&line, "event"));
     }
-    let sampled = MqttLine::samples().len() + PermissionLine::samples().len();
+    let sampled = MqttLine::samples().len() + PermissionLine::samples().len() + 1;
     assert_eq!(written.len(), kinds() + RequestLine::KINDS + GroupLine::KINDS + sampled);
     let documented = sections("Events");
     let titles: BTreeSet<&String> = documented.keys().collect();

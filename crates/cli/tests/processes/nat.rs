@@ -2,6 +2,7 @@
 //! multiple directory instances, and the diagnostics printed by `doctor` and by stalled file transfers.
 
 mod daemon;
+mod first_hour;
 mod listeners;
 mod nginx;
 mod proxies;

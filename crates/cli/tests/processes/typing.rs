@@ -1,6 +1,8 @@
 //! End-to-end tests of what people type: times, sizes and addresses, short flags, the configured mesh, the
 //! default configuration file and the help.
 
+mod mistakes;
+mod service;
 mod wrong_mesh;
 
 use std::fs;
@@ -23,6 +25,13 @@ fn typed(place: &Place, line: &str) -> Command {
 
 fn enter(place: &Place, line: &str) -> Ran {
     run(typed(place, line), "", ONLINE)
+}
+
+/// Starts a command whose output may be text.
+fn start(place: &Place, line: &str) -> Proc {
+    let mut process = Proc::start("process", typed(place, line));
+    process.expect_text();
+    process
 }
 
 fn write_default_file(place: &Place, text: &str) {

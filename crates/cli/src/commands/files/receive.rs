@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use peerchannel::Mesh;
 use peerchannel_content::{ContentEvent, ContentOptions, Contents, Info};
 
+use super::guest::Guest;
 use super::{after, bytes, label, name};
 use crate::args::{ReceiveFilesArgs, Settings, duration_text};
 use crate::commands::bars::Bars;
@@ -21,7 +22,7 @@ const MISSING_MAX: usize = 1024;
 
 /// Receives files until `--count` is reached, `--timeout` expires or a signal arrives.
 pub(crate) async fn receive(
-    args: ReceiveFilesArgs,
+    mut args: ReceiveFilesArgs,
     settings: &Settings,
     mut stop: Stop,
 ) -> Result<(), Failure> {
@@ -31,6 +32,8 @@ pub(crate) async fn receive(
             if args.dir.exists() { "not a folder".to_owned() } else { format!("cannot create it: {error}") };
         Failure::runtime(format!("--dir {}: {why}", args.dir.display()))
     })?;
+    let guest = Guest::of(args.mesh.as_deref(), &mut args.options);
+    let settings = if guest.is_some() { &settings.without_mesh() } else { settings };
     let Some(mesh) = session::join(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {
         return args.count.map_or(Ok(()), |count| Err(interrupted(0, count)));
     };
@@ -42,6 +45,13 @@ pub(crate) async fn receive(
     session::require(&mesh, |rights| rights.check_exchange(&channel.normalized())).await?;
     let contents = Contents::new(mesh.channel(channel.as_str()), options);
     let (lines, written) = Lines::stdout();
+    let events = mesh.events();
+    let sender_gone = async {
+        match &guest {
+            Some(guest) => guest.sender_gone(&mesh, mesh.events()).await,
+            None => std::future::pending().await,
+        }
+    };
     let ended = tokio::select! {
         ended = take(&mesh, contents, &lines, args.count, &mut tally) => ended,
         () = after(args.timeout) => match args.count {
@@ -55,12 +65,18 @@ pub(crate) async fn receive(
             Some(count) => Err(interrupted(tally.taken, count)),
             None => tally.check(),
         },
-        failure = watch(&mesh, mesh.events(), None) => Err(failure),
+        failure = watch(&mesh, events, None) => Err(failure),
+        failure = sender_gone => Err(failure),
         // A closed stdout, as after `head`, is a normal end.
         () = lines.closed() => Ok(()),
     };
     drop(lines);
     session::leave_as_consumer(&mesh, |other| *other == channel).await;
+    if let Some(guest) = guest
+        && ended.is_ok()
+    {
+        guest.finish();
+    }
     let written = written.wait().await;
     ended.and(written)
 }

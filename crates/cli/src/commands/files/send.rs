@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::deliveries::Deliveries;
-use super::{after, bytes, label, name};
+use super::{after, bytes, guest, label, name};
 use crate::args::{SendFileArgs, Settings, duration_text};
 use crate::commands::bars::Bars;
 use crate::failure::Failure;
@@ -51,7 +51,12 @@ pub(crate) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop
     }
     paths.iter().try_for_each(|path| check(path))?;
     let it = pronoun(&paths);
-    let Some(mesh) = session::visit(name.as_deref(), args.options, settings, &mut stop).await? else {
+    let joined = if args.invite {
+        guest::host(args.options, &paths, settings, &mut stop).await?
+    } else {
+        session::visit(name.as_deref(), args.options, settings, &mut stop).await?
+    };
+    let Some(mesh) = joined else {
         return Err(Failure::runtime(format!("interrupted: 0 of {} members have {it}", args.count)));
     };
     session::require(&mesh, |rights| rights.check_exchange(&channel.normalized())).await?;
@@ -63,11 +68,12 @@ pub(crate) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop
         sent = offer_and_wait((&mesh, contents, &channel), &paths, args.to.as_deref(), args.count, &mut deliveries) => sent,
         () = after(args.timeout) => {
             let waited = args.timeout.unwrap_or_default();
-            if mesh.is_online() { Err(Failure::runtime(format!("not delivered within {}", duration_text(waited)))) }
+            if mesh.is_online() || args.invite { Err(Failure::runtime(format!("not delivered within {}", duration_text(waited)))) }
             else { Err(no_member_failure(&mesh, waited, None).await) }
         }
         () = stop.requested() => Err(Failure::runtime("interrupted")),
-        failure = watch_quietly(&mesh, mesh.events(), None) => Err(failure),
+        failure = watch_quietly(&mesh, mesh.events(), None), if !args.invite => Err(failure),
+        failure = guest::invite(&mesh, paths.len(), &args.channel, args.count), if args.invite => Err(failure),
     };
     session::leave_as_consumer(&mesh, |other| *other == channel).await;
     let has = deliveries.complete();

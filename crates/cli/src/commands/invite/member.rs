@@ -5,7 +5,7 @@ use std::net::{Ipv6Addr, SocketAddr};
 use peerchannel::security::{Invitee, Rights};
 use peerchannel::{MemberName, MemberStatus, Mesh};
 
-use super::{fault, output_ticket};
+use super::{fault, output_ticket, warn_if_unreachable};
 use crate::args::{InviteArgs, Settings};
 use crate::commands::status;
 use crate::commands::web::page_url;
@@ -14,7 +14,7 @@ use crate::failure::Failure;
 use crate::output::tell;
 use crate::session::{self, hint};
 use crate::signals::Stop;
-use crate::watch::watch;
+use crate::watch::watch_as_first;
 
 /// Returns the member to enroll, or `None` if the command is for another kind of ticket. In a mesh without member
 /// files, `--name` is the name of the command's own node.
@@ -76,6 +76,7 @@ async fn enroll(mesh: &Mesh, invitee: Invitee, args: &InviteArgs) -> Result<(), 
     };
     let name = invitee.name.clone();
     let invitation = mesh.invite_member(invitee).await.map_err(fault)?;
+    warn_if_unreachable(mesh).await;
     output_ticket(&(prefix + invitation.ticket()), args.out.as_deref())?;
     let action = if args.link.is_some() { "open the link" } else { "run `peerchannel enroll TICKET`" };
     tell(&format!(
@@ -84,7 +85,7 @@ async fn enroll(mesh: &Mesh, invitee: Invitee, args: &InviteArgs) -> Result<(), 
     ));
     tokio::select! {
         enrolled = invitation.enrolled() => enrolled.map_err(fault)?,
-        failure = watch(mesh, mesh.events(), None) => return Err(failure),
+        failure = watch_as_first(mesh, mesh.events()) => return Err(failure),
     }
     tell(&format!("{:?} has enrolled", name.as_str()));
     Ok(())

@@ -1,5 +1,6 @@
 //! The commands of `node --json`. Parsing is strict: an unknown command or field is an error.
 
+mod size;
 mod written;
 
 use std::time::Duration;
@@ -15,6 +16,7 @@ use crate::commands::subscribe::Start;
 use crate::group_action::GroupAction;
 use crate::group_options::GroupOptions;
 use crate::job_result::JobResult;
+use crate::printable::abridged;
 
 /// A command with its optional correlation id.
 #[derive(Debug, PartialEq, Eq)]
@@ -56,6 +58,7 @@ pub(super) enum Command {
         to: NodeId,
         payload: Vec<u8>,
     },
+    Channels(Channels),
     Members,
     Stats,
     Filter(Rule),
@@ -132,21 +135,24 @@ pub(super) struct Malformed {
 impl Request {
     /// Parses a line.
     pub(super) fn parse(line: &[u8]) -> Result<Self, Malformed> {
+        let unanswerable = |detail: String| Malformed { reference: None, detail: abridged(&detail) };
+        size::check_line(line).map_err(unanswerable)?;
         let mut object: Map<String, Value> = serde_json::from_slice(line)
-            .map_err(|error| Malformed { reference: None, detail: format!("not a JSON object: {error}") })?;
+            .map_err(|error| unanswerable(format!("not a JSON object: {error}")))?;
         let reference = object.remove("ref");
+        reference.iter().try_for_each(size::check_reference).map_err(unanswerable)?;
         let parsed = if object.contains_key("cmd") {
             written::parse(Value::Object(object))
         } else {
             Err("no \"cmd\": use one of publish, subscribe, unsubscribe, direct, request, serve, \
-                 stop_serving, reply, fail, consume, stop_consuming, ack, release, groups, group, members, stats, \
+                 stop_serving, reply, fail, consume, stop_consuming, ack, release, groups, group, channels, members, stats, \
                  filter, metadata, suspend, resume, ban, unban, bans, invite, expel, expulsions, roster, \
                  preview_expulsion, reinstate, set_rights, refresh, leave"
                 .to_owned())
         };
         match parsed {
             Ok(command) => Ok(Self { reference, command }),
-            Err(detail) => Err(Malformed { reference, detail }),
+            Err(detail) => Err(Malformed { reference, detail: abridged(&detail) }),
         }
     }
 }

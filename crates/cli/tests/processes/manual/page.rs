@@ -16,8 +16,8 @@ const NOT_RUN: [&str; 2] = ["cargo xtask test", "cargo install --path crates/cli
 const PROGRAMS: [&str; 10] =
     ["peerchannel", "cat", "echo", "export", "gunzip", "gzip", "kill", "mkdir", "umask", "wait"];
 
-/// Code block languages that are ignored.
-const OTHER_LANGUAGES: [&str; 3] = ["rust", "toml", "json"];
+/// Code block languages that are ignored. The tests in `nat::first_hour` run the `console` blocks on several machines.
+const OTHER_LANGUAGES: [&str; 4] = ["rust", "toml", "json", "console"];
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Example {

@@ -47,6 +47,7 @@ enum Written {
     Release { job: u64 },
     Groups { backlog_max: Option<u64> },
     Group(WrittenGroup),
+    Channels { pattern: Option<String> },
     Members {},
     Stats {},
     Filter { channel: String, verdict: WrittenVerdict, contains: Option<String> },
@@ -186,6 +187,9 @@ fn check(written: Written) -> Result<Command, String> {
             Command::Groups { backlog_max: backlog_max.unwrap_or(BACKLOG_MAX) }
         }
         Written::Group(group) => group.check()?,
+        Written::Channels { pattern } => {
+            Command::Channels(channels(None, Some(pattern.unwrap_or_else(|| "#".to_owned())))?)
+        }
         Written::Members {} => Command::Members,
         Written::Stats {} => Command::Stats,
         Written::Filter { channel, verdict, contains } => {

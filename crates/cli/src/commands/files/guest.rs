@@ -1,0 +1,141 @@
+//! Both ends of `send-file --invite`, which sends files through a temporary mesh that a single-use ticket admits to.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::num::NonZeroU32;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use peerchannel::{Events, MemberLoss, Mesh, MeshEvent, NodeId, Ticket};
+use tokio::time::{sleep, timeout};
+
+use crate::args::{MeshOptions, Settings, state_folder};
+use crate::commands::invite::{ADMIT_LIFETIME, fault, warn_if_unreachable};
+use crate::credential::member_file;
+use crate::failure::Failure;
+use crate::output::{say, tell};
+use crate::printable::shell_word;
+use crate::session;
+use crate::signals::Stop;
+
+/// How the name of a temporary mesh begins.
+const MESH_PREFIX: &str = "send-file-";
+
+/// How long a receiver tries to reach the sender (a guess). It allows for several dials through a relay.
+const SENDER_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Time in which a receiver may still finish after the sender has left (a guess).
+const FINISH_TIME: Duration = Duration::from_secs(2);
+
+/// Joins a new mesh that has only this member. Returns `None` if a signal interrupts.
+pub(super) async fn host(
+    mut options: MeshOptions,
+    paths: &[PathBuf],
+    settings: &Settings,
+    stop: &mut Stop,
+) -> Result<Option<Mesh>, Failure> {
+    // The receiver counts the files, and takes two equal ones for one.
+    let mut names = BTreeSet::new();
+    if let Some(path) = paths.iter().find(|path| !names.insert(path.file_name())) {
+        return Err(Failure::usage(format!(
+            "two files have the name of {path:?}: send their folders instead"
+        )));
+    }
+    let own_settings = settings.without_mesh();
+    options.has_random_password = true;
+    options.resolver = own_settings.complete(options.clone()).resolver;
+    if options.resolver.is_empty() {
+        options.resolver = enrolled_directories(settings);
+    }
+    if options.resolver.is_empty() {
+        options.resolver.push("none".to_owned());
+    }
+    let name = format!("{MESH_PREFIX}{:08x}", rand::random::<u32>());
+    session::visit(Some(&name), options, &own_settings, stop).await
+}
+
+/// Returns the directories that this machine learned when it enrolled in the configured mesh.
+fn enrolled_directories(settings: &Settings) -> Vec<String> {
+    let mut options = settings.complete(MeshOptions::default());
+    options.member_file = options.mesh_name.as_ref().and_then(|mesh| member_file(mesh, &options).ok()?);
+    session::contacts(&options).map(|ticket| ticket.directories().to_vec()).unwrap_or_default()
+}
+
+/// Prints the command that receives `files` files. Returns only if its ticket expires unused.
+pub(super) async fn invite(mesh: &Mesh, files: usize, channel: &str, receivers: u64) -> Failure {
+    if let Err(failure) = print_command(mesh, files, channel, receivers).await {
+        return failure;
+    }
+    if timeout(ADMIT_LIFETIME, mesh.wait_online()).await.is_ok() {
+        std::future::pending::<()>().await;
+    }
+    Failure::runtime("the ticket has expired")
+}
+
+async fn print_command(mesh: &Mesh, files: usize, channel: &str, receivers: u64) -> Result<(), Failure> {
+    let uses = NonZeroU32::new(u32::try_from(receivers).unwrap_or(u32::MAX));
+    let ticket = mesh.admit_by_ticket(ADMIT_LIFETIME, uses).await.map_err(fault)?;
+    warn_if_unreachable(mesh).await;
+    if ticket.parse::<Ticket>().is_ok_and(|ticket| ticket.directories().is_empty()) {
+        tell(
+            "note: the receiver must be able to reach this machine, as on a LAN; across the Internet, give a \
+             directory with --resolver service:...",
+        );
+    }
+    let channel =
+        if channel == "files" { String::new() } else { format!(" --channel {}", shell_word(channel)) };
+    tell("On the receiving machine, run this in the folder where the files should go:");
+    say(&format!("peerchannel receive-files --dir . --count {files}{channel} {ticket}"))
+}
+
+/// The receiver's side of a temporary mesh.
+pub(super) struct Guest {
+    sender: NodeId,
+    /// The folder of the identity. The ticket admits only one, which an interrupted download needs to resume.
+    folder: Option<PathBuf>,
+}
+
+impl Guest {
+    /// Returns `None` unless `mesh` is a ticket from `send-file --invite`. Otherwise sets the identity in `options`.
+    pub(super) fn of(mesh: Option<&str>, options: &mut MeshOptions) -> Option<Self> {
+        let ticket: Ticket = mesh?.parse().ok()?;
+        if !ticket.facts().mesh.as_str().starts_with(MESH_PREFIX) || ticket.grant().is_none() {
+            return None;
+        }
+        let id = blake3::hash(ticket.to_string().as_bytes()).to_hex();
+        let folder = state_folder().map(|state| state.join("tickets").join(&id[..16]));
+        let folder = folder.filter(|folder| fs::create_dir_all(folder).is_ok());
+        if options.identity.is_none() {
+            options.identity = folder.as_deref().map(|folder: &Path| folder.join("node.key"));
+        }
+        Some(Self { sender: ticket.facts().inviter, folder })
+    }
+
+    /// Returns once the files can no longer arrive.
+    pub(super) async fn sender_gone(&self, mesh: &Mesh, mut events: Events) -> Failure {
+        if timeout(SENDER_TIMEOUT, mesh.wait_online()).await.is_err() {
+            return Failure::runtime(
+                "the sender does not answer: its `send-file` must still be running, and on another network it needs \
+                 a directory in --resolver",
+            );
+        }
+        while let Some(event) = events.next().await {
+            if matches!(event, MeshEvent::MemberDown { node, reason: MemberLoss::Left, .. } if node == self.sender)
+            {
+                break;
+            }
+        }
+        sleep(FINISH_TIME).await;
+        Failure::runtime(
+            "the sender has stopped: ask for a new command, which resumes the download in this folder",
+        )
+    }
+
+    /// Deletes the identity, after the files have arrived.
+    pub(super) fn finish(self) {
+        if let Some(folder) = self.folder {
+            // What remains is useless once the sender has exited.
+            let _ = fs::remove_dir_all(folder);
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! End-to-end tests of the README's two jobs, with its commands, and of the tickets of a first member.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+use std::process::Command;
+
+use peerchannel_netlab::{Access, Host};
+
+use super::{in_namespace, lab, service};
+use crate::common::{ONLINE, PASSWORD, Place, Proc, Ran, eventually, run};
+
+const README: &str = include_str!("../../../../../README.md");
+
+/// Stands in for `systemctl` and `loginctl`. The test itself runs the unit that it has been told to start.
+const SYSTEMCTL: &str = "#!/bin/sh\necho \"$*\" >> \"$HOME/systemctl.log\"\n";
+
+/// A host with an ordinary user's empty home folder.
+struct Machine {
+    host: Host,
+    home: Place,
+}
+
+impl Machine {
+    fn new(host: Host) -> Self {
+        let home = Place::open();
+        fs::create_dir(home.path("bin")).unwrap();
+        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_peerchannel"), home.path("bin/peerchannel")).unwrap();
+        for name in ["bin/systemctl", "bin/loginctl"] {
+            fs::set_permissions(home.secret(name, SYSTEMCTL), fs::Permissions::from_mode(0o700)).unwrap();
+        }
+        Self { host, home }
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = in_namespace(&self.host);
+        command.args(["unshare", "--map-user=1000", "--map-group=1000", "sh", "-c", &format!("exec {line}")]);
+        for variable in ["PEERCHANNEL_NO_CONFIG", "XDG_CONFIG_HOME", "XDG_STATE_HOME"] {
+            command.env_remove(variable);
+        }
+        let path = format!("{}:{}", self.path("bin").display(), std::env::var("PATH").unwrap());
+        command.env("PATH", path).env("HOME", self.path("")).current_dir(self.path(""));
+        command
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.home.path(name)
+    }
+
+    fn run(&self, line: &str) -> Ran {
+        run(self.command(line), "", ONLINE)
+    }
+
+    fn start(&self, line: &str) -> Proc {
+        let mut process = Proc::start("command", self.command(line));
+        process.expect_text();
+        process
+    }
+
+    /// Waits until the unit has been enabled, and starts its command.
+    fn start_unit(&self) -> Proc {
+        let log = || fs::read_to_string(self.path("systemctl.log")).unwrap_or_default();
+        eventually("the unit is enabled", ONLINE, || {
+            log().contains("--user enable --now peerchannel.service")
+        });
+        let unit = fs::read_to_string(self.path(".config/systemd/user/peerchannel.service")).unwrap();
+        self.start(unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap())
+    }
+
+    fn configure(&self, text: &str) {
+        fs::create_dir_all(self.path(".config/peerchannel")).unwrap();
+        self.home.secret(".config/peerchannel/config.toml", text);
+    }
+}
+
+/// Returns the README's first command that begins with `start`.
+fn readme(start: &str) -> &'static str {
+    README.lines().find(|line| line.starts_with(start)).unwrap()
+}
+
+/// Waits for the first `count` lines of a process's stdout.
+fn printed(process: &Proc, count: usize) -> Vec<String> {
+    process.wait_until("its lines", ONLINE, |lines| {
+        Some(lines.get(..count)?.iter().map(|seen| seen.event["line"].as_str().unwrap().to_owned()).collect())
+    })
+}
+
+fn assert_succeeds(process: &mut Proc) {
+    assert!(process.wait_end(ONLINE).0.success(), "{}", process.stderr());
+}
+
+#[test]
+fn sensors_on_three_machines_have_a_history_after_one_command_on_each() {
+    let Some(mut lab) = lab() else { return };
+    let host = lab.host(Access::Home).unwrap();
+    let [kitchen, garage] = [(); 2].map(|()| Machine::new(lab.beside(&host).unwrap()));
+    let first = Machine::new(host);
+    let mut init = first.start(readme("peerchannel init home"));
+    let archive = first.start_unit();
+    for (machine, line) in [&kitchen, &garage].into_iter().zip(printed(&init, 2)) {
+        machine.run(&line).expect(0, &["joined the mesh \"home\""]);
+    }
+    assert_succeeds(&mut init);
+    assert!(init.stderr().contains("keeps every channel for 30 days"), "{}", init.stderr());
+
+    kitchen.run(readme("peerchannel pub -c sensors")).expect(0, &[]);
+    assert!(first.run(readme("peerchannel channels")).stdout.contains("archive  sensors/kitchen"));
+    archive.crash();
+    let _archive = first.start_unit();
+    let history = garage.run(readme("peerchannel sub --match"));
+    history.expect(0, &[]);
+    assert_eq!(history.stdout, "[sensors/kitchen] kitchen: 21.5\n");
+
+    let config = || fs::read(first.path(".config/peerchannel/config.toml")).unwrap();
+    let before = config();
+    first.run("peerchannel init --archive").expect(0, &[]);
+    first.run("peerchannel init other").expect(1, &["overwrites nothing"]);
+    first.run("peerchannel init --keep '#,age=1d'").expect(1, &["overwrites nothing"]);
+    assert_eq!(config(), before);
+}
+
+#[test]
+fn init_keeps_an_existing_file_and_credential() {
+    let Some(mut lab) = lab() else { return };
+    let machine = Machine::new(lab.host(Access::Home).unwrap());
+    machine.configure("# mine\n[tuning]\nmax_message = 1000\n");
+    machine.home.secret("pass", PASSWORD);
+    machine.run("peerchannel init").expect(2, &["name the new mesh"]);
+    machine.run("peerchannel init ops -p pass --invite x").expect(2, &["run the same `init`"]);
+    machine.run("peerchannel init ops -p pass").expect(0, &["added to"]);
+    let text = fs::read_to_string(machine.path(".config/peerchannel/config.toml")).unwrap();
+    assert!(text.starts_with("mesh = \"ops\"\npassword-file = \"/"), "{text}");
+    assert!(text.ends_with("# mine\n[tuning]\nmax_message = 1000\n"), "{text}");
+    assert!(!machine.path(".config/peerchannel/members").exists());
+}
+
+/// Sends a folder with the README's command.
+fn send_folder(sender: &Machine, receiver: &Machine) {
+    fs::create_dir_all(sender.path("photos/summer")).unwrap();
+    fs::write(sender.path("photos/summer/beach.jpg"), vec![7; 300_000]).unwrap();
+    let mut sending = sender.start(readme("peerchannel send-file --invite"));
+    receiver.run(&printed(&sending, 1)[0]).expect(0, &[]);
+    assert_succeeds(&mut sending);
+    assert_eq!(fs::read(receiver.path("photos/summer/beach.jpg")).unwrap(), vec![7; 300_000]);
+}
+
+#[test]
+fn folder_crosses_two_nats_with_one_command_on_each_side() {
+    let Some(mut lab) = lab() else { return };
+    let (_directory, uri) = service(&lab.public().unwrap(), "");
+    let [sender, receiver] =
+        [Access::Home, Access::Symmetric].map(|access| Machine::new(lab.host(access).unwrap()));
+    sender.configure(&format!("mesh = 'home'\nopen = true\nresolver = ['lan', '{uri}']"));
+    send_folder(&sender, &receiver);
+}
+
+#[test]
+fn folder_crosses_a_lan_without_any_configuration() {
+    let Some(mut lab) = lab() else { return };
+    let host = lab.host(Access::Home).unwrap();
+    let receiver = Machine::new(lab.beside(&host).unwrap());
+    send_folder(&Machine::new(host), &receiver);
+    assert_eq!(fs::read_dir(receiver.path(".local/state/peerchannel/tickets")).unwrap().count(), 0);
+}
+
+#[test]
+fn printed_command_admits_one_receiver_which_may_run_it_again() {
+    let Some(mut lab) = lab() else { return };
+    let host = lab.host(Access::Home).unwrap();
+    let [friend, stranger] = [(); 2].map(|()| Machine::new(lab.beside(&host).unwrap()));
+    let sender = Machine::new(host);
+    sender.home.secret("letter", "dear friend");
+    let mut sending = sender.start("peerchannel send-file --invite letter");
+    let line = printed(&sending, 1).remove(0);
+    let declining = friend.start(&format!("{line} --max-size 1"));
+    declining.wait_stderr("is declined", ONLINE);
+    declining.crash();
+    stranger.run(&line).expect(1, &["used up"]);
+    friend.run(&line).expect(0, &[]);
+    assert_succeeds(&mut sending);
+}
+
+#[test]
+fn tickets_of_a_first_member_work_behind_nats() {
+    let Some(mut lab) = lab() else { return };
+    let (_directory, uri) = service(&lab.public().unwrap(), "");
+    let [ann, bob] = [Access::Home; 2].map(|access| Machine::new(lab.host(access).unwrap()));
+    ann.home.secret("pass", PASSWORD);
+    for (mesh, option) in [("a", "--admit"), ("b", "--uses 1")] {
+        let mut invite = ann.start(&format!("peerchannel invite {mesh} -p pass -r {uri} {option}"));
+        let ticket = printed(&invite, 1).remove(0);
+        let guest = bob.start(&format!("peerchannel sub {ticket} -c c --json"));
+        assert_succeeds(&mut invite);
+        ann.run(&format!("peerchannel pub {mesh} hello -c c -p pass -r {uri}")).expect(0, &[]);
+        guest.wait_from(0, "message", ONLINE, |event| event["payload"] == "hello");
+    }
+}
