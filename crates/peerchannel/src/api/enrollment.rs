@@ -10,9 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use peerchannel_mesh::Role;
-use peerchannel_resolver::ResolverUri;
+use peerchannel_resolver::{DirectoryProof, ResolverUri, parse_resolver_uri};
 use peerchannel_runtime::time::{Instant, sleep, timeout, timeout_at};
-use peerchannel_security::{AdmissionRule, Identity, Invitee, MemberCredential};
+use peerchannel_security::{AdmissionRule, CLOCK_SKEW, Identity, Invitee, MemberCredential};
 use peerchannel_wire::{EnrollmentRequest, IssuedCertificates, MemberName, MeshName, Ticket};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -22,7 +22,7 @@ use super::request::IncomingRequest;
 use crate::credentials::Invitation;
 use crate::driver::{self, CheckedChoice, Command, Plan};
 use crate::net::LocalNode;
-use crate::platform::unix_time;
+use crate::platform::{millis, unix_time, wall_ms};
 use crate::types::{Config, EnrollError, InviteMemberError, JoinError, Left, RequestError, log_target};
 
 const CHANNEL: &str = "enrollment";
@@ -90,8 +90,12 @@ impl MemberInvitation {
         let lifetime = invitee.lifetime.min(TICKET_LIFETIME_MAX);
         let ticket = mesh.ticket(Invitation::Enroll { lifetime, secret }).await?;
         let node = mesh.driver().ask(Command::Node).await?;
-        let meeting = driver::start(node, plan(&secret, CheckedChoice::Uri(ResolverUri::None))).await;
+        let mut plan = plan(&secret, CheckedChoice::Uri(ResolverUri::None));
+        // A relay keeps the meshes apart, so the meeting needs a session of its own with each directory.
+        plan.resolvers.extend(directories(&mesh.invite(None).await?));
+        let meeting = driver::start(node, plan).await;
         let meeting = Mesh::new(meeting.map_err(|error| InviteMemberError::Listen(error.to_string()))?);
+        meeting.driver().ask(Command::Startup).await?.finished().await;
         let mut requests = meeting.channel(CHANNEL).requests();
         let mut inviter = Inviter { mesh: mesh.clone(), invitee, was_name_in_use, secret, issued: None };
         let (sender, outcome) = oneshot::channel();
@@ -203,6 +207,21 @@ impl Inviter {
     }
 }
 
+/// Returns the directories that a ticket names. An open mesh cannot verify a directory's name, and need not trust it.
+fn directories(ticket: &str) -> Vec<CheckedChoice> {
+    let Ok(ticket) = ticket.parse::<Ticket>() else { return Vec::new() };
+    let mut choices = Vec::new();
+    for uri in ticket.directories() {
+        if let Ok(ResolverUri::Service(mut instances)) = parse_resolver_uri(uri) {
+            for instance in &mut instances {
+                instance.proof.take_if(|proof| matches!(proof, DirectoryProof::Name(_)));
+            }
+            choices.push(CheckedChoice::Uri(ResolverUri::Service(instances)));
+        }
+    }
+    choices
+}
+
 /// Logs a warning if a member that may connect has this name, and returns whether one has.
 fn warn_of_name_in_use(mesh: &Mesh, name: &MemberName) -> bool {
     let Some(roster) = mesh.driver().parts().roster() else { return false };
@@ -227,6 +246,11 @@ pub(super) async fn enroll(
 ) -> Result<(MemberCredential, Vec<Bytes>), JoinError> {
     let secret = ticket.enrollment().ok_or(EnrollError::OtherTicket)?;
     let facts = ticket.facts();
+    // The certificate would not be valid here yet, and the ticket would be spent.
+    let latest_expiry_ms = wall_ms().saturating_add(millis(TICKET_LIFETIME_MAX + CLOCK_SKEW));
+    if facts.expires_ms.is_some_and(|expires_ms| expires_ms > latest_expiry_ms) {
+        return Err(EnrollError::ClockBehind.into());
+    }
     let mut plan = plan(secret, CheckedChoice::Uri(ResolverUri::Ticket(Box::new(ticket.clone()))));
     let inviter = facts.inviter;
     CheckedChoice::add_resolvers_of_tickets(&mut plan.resolvers, false)?;

@@ -530,6 +530,9 @@ pub enum EnrollError {
          addresses can be reached; ask for a new ticket"
     )]
     Unanswered,
+    /// The ticket was made at a time that this machine's clock has not reached. It is still unused.
+    #[error("this machine's clock is behind the inviter's: correct it, and use the same ticket again")]
+    ClockBehind,
     /// The inviter refused, for this reason.
     #[error("the inviter refused: {}", Printable(.0))]
     Refused(String),
