@@ -18,8 +18,10 @@ mod groups;
 mod habits;
 mod init;
 mod invocation;
+mod layer;
 mod layers;
 mod listener;
+mod member_path;
 mod mesh;
 mod mesh_choice;
 mod messages;
@@ -43,6 +45,8 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
+use self::service::Claim;
+
 pub(crate) use self::permissions::selected_pattern;
 pub(crate) use cert::{CaArgs, CertCommand, IssueArgs, RevokeArgs};
 pub(crate) use channels::ChannelsArgs;
@@ -55,10 +59,12 @@ pub(crate) use files::{ReceiveFilesArgs, SendFileArgs};
 pub(crate) use general::Global;
 pub(crate) use groups::{Action, BACKLOG_MAX, ConsumeArgs, GroupArgs, GroupsArgs, StartAt};
 pub(crate) use init::InitArgs;
-pub(crate) use layers::{Layer, Settings, is_switch, load};
+pub(crate) use layer::{Layer, is_switch};
+pub(crate) use layers::{Settings, load};
+pub(crate) use member_path::default_member_file;
 pub(crate) use mesh::PASSWORD_OVERLAP;
-pub(crate) use mesh::{MeshOptions, Preset};
-pub(crate) use mesh_choice::{admits, mesh_of, with_ticket};
+pub(crate) use mesh::{MeshOptions, Preset, Temporary};
+pub(crate) use mesh_choice::{CUT_TICKET, admits, is_start_of_ticket, mesh_of, with_ticket};
 pub(crate) use messages::{ID_MAX, PublishArgs, SubscribeArgs};
 pub(crate) use mqtt::{MqttArgs, MqttOptions, MqttPlan};
 pub(crate) use operands::{Doubt, NO_MESH, Payload, Resolved, WithoutPayload, channel_hint};
@@ -211,6 +217,26 @@ pub(crate) enum Command {
 }
 
 impl Command {
+    /// Returns how the command treats the options that only one process can use, given its complete options.
+    const fn claim(&self, options: &MeshOptions) -> Claim {
+        let is_archive = !options.keep.is_empty() || options.listen.is_some();
+        let has_outbox = options.outbox.is_some() || (options.store.is_some() && !is_archive);
+        match self {
+            Self::Archive(_) | Self::Mqtt(_) => Claim::Service,
+            Self::Node(_) | Self::Config(_) => Claim::Always,
+            // A run without the outbox would overtake the messages that wait there.
+            Self::Publish(_) if has_outbox => Claim::Always,
+            Self::Subscribe(SubscribeArgs { until_caught_up: false, .. })
+            | Self::Chat(_)
+            | Self::Consume(_)
+            | Self::Reply(_)
+            | Self::ReceiveFiles(_)
+            | Self::Web(_) => Claim::IfFree,
+            Self::Init(_) => Claim::Never,
+            _ => Claim::Briefly,
+        }
+    }
+
     /// Returns the argument `MESH` and the mesh options, or `None` for a command that takes neither.
     fn mesh(&self) -> Option<(Option<&str>, &MeshOptions)> {
         match self {

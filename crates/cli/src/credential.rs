@@ -13,14 +13,14 @@ use data_encoding::HEXLOWER;
 use peerchannel::{CertificateFiles, Ticket};
 use zeroize::Zeroizing;
 
-pub(crate) use self::member::{default_member_file, member_file};
-use crate::args::{MeshOptions, Settings};
+pub(crate) use self::member::member_file;
+use crate::args::{CUT_TICKET, MeshOptions, Settings, Temporary, is_start_of_ticket};
 use crate::failure::Failure;
 use crate::private_file;
 use crate::signals::Stop;
 
 /// The environment variable that holds the mesh password if no credential option is given.
-const VARIABLE: &str = "PEERCHANNEL_PASSWORD";
+pub(crate) const VARIABLE: &str = "PEERCHANNEL_PASSWORD";
 
 /// The credential with which to join.
 #[derive(Debug)]
@@ -56,6 +56,14 @@ impl Credential {
         settings: &Settings,
         stop: &mut Stop,
     ) -> Result<Self, Failure> {
+        match options.temporary {
+            Some(Temporary::Host) => {
+                let password = HEXLOWER.encode(&rand::random::<[u8; 16]>());
+                return Ok(Self::Password(Secret(Zeroizing::new(password))));
+            }
+            Some(Temporary::Guest) => return Ok(Self::Ticket),
+            None => {}
+        }
         if options.open {
             return Ok(Self::Open);
         }
@@ -84,6 +92,9 @@ impl Credential {
 
 /// Returns the error message for options without a credential.
 fn missing(mesh: &str, options: &MeshOptions) -> String {
+    if is_start_of_ticket(mesh) {
+        return CUT_TICKET.to_owned();
+    }
     if tickets(options).next().is_some() {
         return format!(
             "this ticket locates {mesh:?} but grants no admission: add the mesh's credential \
@@ -107,9 +118,6 @@ fn tickets(options: &MeshOptions) -> impl Iterator<Item = Ticket> {
 
 /// Reads the password from the configured source.
 async fn password(mesh: &str, options: &MeshOptions, stop: &mut Stop) -> Result<Zeroizing<String>, Failure> {
-    if options.has_random_password {
-        return Ok(Zeroizing::new(HEXLOWER.encode(&rand::random::<[u8; 16]>())));
-    }
     if let Some(path) = &options.password_file {
         return private_file::read("--password-file", path);
     }

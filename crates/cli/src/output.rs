@@ -143,6 +143,15 @@ pub(crate) fn say(text: &str) -> Result<(), Failure> {
     write_all(format!("{text}\n").as_bytes())
 }
 
+/// Like [`say`], for a long text of which a reader such as `head` may want only the start.
+pub(crate) fn say_unless_closed(text: &str) -> Result<(), Failure> {
+    let mut stdout = io::stdout().lock();
+    match writeln!(stdout, "{text}").and_then(|()| stdout.flush()) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(unwritable(&error)),
+        _ => Ok(()),
+    }
+}
+
 /// Like [`say`], but writes raw bytes and appends no newline.
 pub(crate) fn write_all(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();

@@ -61,7 +61,10 @@ pub(crate) fn explained(event: &MeshEvent) -> String {
         (Some((_, advice)), _) => format!("{event}; {advice}"),
         // The peer may not be a member of this mesh.
         (None, Refusal::Certificate { reason: CertificateRefusal::UnknownIssuer, own: false }) => {
-            format!("{event}; if that node is a member, check that --ca names the mesh's CA")
+            format!(
+                "{event}; `init` or `create` may have been run on both machines, which makes two meshes: move this \
+                 machine's member file away, and join by invitation; with your own CA, check that --ca names the mesh's CA"
+            )
         }
         (None, Refusal::UnknownMesh) => {
             format!("{event}; check whether the mesh uses a password, certificates, both, or --open")

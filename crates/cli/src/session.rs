@@ -28,6 +28,9 @@ use crate::{metrics, private_file};
 /// half a second in a release build and many times that in a debug build.
 const SLOW_JOIN_NOTICE_DELAY: Duration = Duration::from_millis(1500);
 
+const SLOW_ENROLLMENT_NOTE: &str = "note: no answer from the inviter yet; a ticket works once, while the command that \
+                                    printed it is waiting, and from a machine that can reach it";
+
 /// How long a member that lacks a right waits to learn of a change of its rights.
 const NEW_RIGHTS_WAIT: Duration = Duration::from_secs(2);
 
@@ -181,7 +184,11 @@ async fn join_with(
     // Record the file's state before reading it, so that a concurrent write is detected.
     let password_file = PasswordFile::of(&options);
     let slow_note = slow_join_note(mesh, options.has_store(), std::io::stderr().is_terminal());
-    let slow_note = if options.member_file.is_some() { None } else { slow_note };
+    let slow_note = match &options.member_file {
+        Some(path) if path.exists() => None,
+        Some(_) => Some(SLOW_ENROLLMENT_NOTE),
+        None => slow_note,
+    };
     let has_outbox = options.outbox.is_some();
     let listener = std::mem::take(&mut options.listener).build()?.map(serve);
     if role != Role::Transient && options.store.is_some() {

@@ -150,6 +150,9 @@ pub(crate) async fn no_member_failure(mesh: &Mesh, waited: Duration, why: Option
              and that the directory has --relay-listen."
                 .to_owned()
         }
+        None if mesh.credential().is_some() => {
+            "Check that another member, such as the service of `init`, is running where --resolver looks.".to_owned()
+        }
         None => {
             "Check that a node with the same credential is running where --resolver looks. (--open finds no \
              mesh that uses a password or certificates, and a ticket from --uses stops working once it is \

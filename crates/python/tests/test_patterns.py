@@ -28,5 +28,5 @@ def test_channels_are_listed_with_their_counts(ann, bob):
     for name in ["s/a", "s/a", "other"]:
         ann.channel(name).publish("1").committed(timeout=PATIENCE)
     listed = bob.list_channels("s/#")
-    assert [(it.name, it.messages, it.archived) for it in listed.channels] == [("s/a", 2, False)]
+    assert [(it.name, it.messages, it.archived) for it in listed.channels] == [("s/a", 2, 0)]
     assert listed.complete

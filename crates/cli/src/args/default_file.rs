@@ -6,7 +6,7 @@
 use std::fs::File;
 use std::path::Path;
 
-use peerchannel::Ticket;
+use peerchannel::{MeshName, Ticket};
 
 use super::mesh::{MeshOptions, named_mesh};
 use super::mesh_choice::{admits, mesh_of, with_ticket};
@@ -23,8 +23,7 @@ pub(super) fn restrict(
     variables: &MeshOptions,
 ) -> Option<String> {
     let given = options.clone().over(variables.clone());
-    let by_resolver = || file.resolver.iter().find(|uri| uri.parse::<Ticket>().is_ok());
-    if let Some(own) = named_mesh(None, file).or_else(|| mesh_of(by_resolver()?))
+    if let Some(own) = mesh_of_file(file)
         && named_mesh(operand, &given).is_some_and(|named| named != own)
     {
         // The name is overridden, but notes about a likely mistake mention it.
@@ -42,6 +41,12 @@ pub(super) fn restrict(
         *file = MeshOptions { member_file, ..std::mem::take(file).without_credential() };
     }
     None
+}
+
+/// Returns the mesh that a file names, by name or ticket.
+pub(super) fn mesh_of_file(file: &MeshOptions) -> Option<MeshName> {
+    let by_resolver = || file.resolver.iter().find(|uri| uri.parse::<Ticket>().is_ok());
+    named_mesh(None, file).or_else(|| mesh_of(by_resolver()?))
 }
 
 /// Returns the options that describe the user and the machine's network, and so apply to every mesh.

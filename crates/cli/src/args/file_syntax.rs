@@ -8,7 +8,7 @@ use clap::{Arg, ArgAction, CommandFactory as _};
 use peerchannel::Text;
 use toml::{Table, Value};
 
-use super::layers::{Layer, flag, is_switch, option_of, parse};
+use super::layer::{Layer, flag, is_switch, option_of, parse};
 use super::paths::resolve_beside_config;
 use super::tuning::{KEYS, Tuned, suggestions};
 use super::unknown_key::unknown_key;

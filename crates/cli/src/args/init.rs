@@ -1,12 +1,12 @@
 //! The options of `init`.
 
-use std::path::PathBuf;
+use std::ffi::OsString;
 
 use clap::Args;
 use peerchannel::ChannelPattern;
 
 use super::mesh::MeshOptions;
-use super::paths::path;
+use super::mqtt::MqttOptions;
 
 /// Arguments of `init`.
 #[derive(Debug, Args)]
@@ -29,20 +29,32 @@ pub(crate) struct InitArgs {
     /// The name of a new mesh, or a ticket; default: the configured mesh
     pub(crate) mesh: Option<String>,
     /// Print the line that joins a machine of this name with all rights, and wait until it has joined (repeatable)
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(crate) invite: Vec<String>,
     /// Run an archive as a service; --keep and --store imply it
     #[arg(long)]
     pub(crate) archive: bool,
-    /// Run an archive that is also an MQTT broker at 127.0.0.1:1883 as a service
+    /// Run an archive that is also an MQTT broker as a service; --mqtt-listen and --mosquitto-conf imply it
     #[arg(long)]
     pub(crate) mqtt: bool,
-    /// Like --mqtt, with the listeners and users of this Mosquitto configuration
-    #[arg(long, value_name = "FILE", value_parser = path())]
-    pub(crate) mosquitto_conf: Option<PathBuf>,
     /// Encrypt these channels of a new mesh for their readers (repeatable); this cannot be changed later
     #[arg(long, value_name = "PATTERN")]
     pub(crate) seal: Vec<ChannelPattern>,
     #[command(flatten)]
+    pub(crate) broker: MqttOptions,
+    /// The options in `broker` as they were typed, with absolute paths.
+    #[arg(skip)]
+    pub(crate) broker_words: Vec<OsString>,
+    #[command(flatten)]
     pub(crate) options: MeshOptions,
+}
+
+impl InitArgs {
+    pub(crate) const fn has_broker(&self) -> bool {
+        self.mqtt || !self.broker_words.is_empty()
+    }
+
+    pub(crate) const fn has_service(&self) -> bool {
+        self.has_broker() || self.archive || self.options.store.is_some() || !self.options.keep.is_empty()
+    }
 }

@@ -6,7 +6,7 @@ use clap::error::ErrorKind;
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
 
 use super::operands::{Placement, channel_hint};
-use super::{Cli, Command, habits};
+use super::{Cli, Command, MqttOptions, habits};
 use crate::output::tell;
 use crate::printable::abridged;
 
@@ -46,6 +46,7 @@ impl Cli {
                     args.operands.has_short_mesh_flag = words.iter().any(|word| word == "-m");
                 }
                 Command::Request(args) => args.operands.placement = placement(words, matches),
+                Command::Init(args) => args.broker_words = MqttOptions::words(matches),
                 _ => {}
             }
         }

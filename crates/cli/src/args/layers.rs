@@ -8,14 +8,15 @@
 use std::ffi::{OsStr, OsString};
 use std::net::SocketAddr;
 
-use clap::{Arg, ArgAction, CommandFactory as _, Parser};
+use clap::{ArgAction, CommandFactory as _};
+use peerchannel::MeshName;
 use peerchannel::options::{parse_duration, parse_size};
-use serde::Serialize;
 
 use super::config_file::{ConfigFile, default_path};
 use super::duration::parse_bool;
 use super::file_syntax::{self, FileOptions};
 use super::general::General;
+use super::layer::{Layer, flag, is_switch, option_of, parse};
 use super::mesh::MeshOptions;
 use super::service::{self, Claim};
 use super::{Cli, Command, default_file};
@@ -24,38 +25,6 @@ use crate::output::tell;
 
 /// The prefix of all environment variables that set options.
 const PREFIX: &str = "PEERCHANNEL_";
-
-/// The options from one source: the command line, the environment or the configuration file.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Parser, Serialize)]
-#[command(no_binary_name = true, disable_help_flag = true)]
-pub(crate) struct Layer {
-    #[command(flatten)]
-    #[serde(flatten)]
-    pub(crate) general: General,
-    #[command(flatten)]
-    #[serde(flatten)]
-    pub(crate) mesh: MeshOptions,
-}
-
-impl Layer {
-    /// Fills the unset options from the lower-precedence layer `lower`.
-    pub(crate) fn over(self, lower: Self) -> Self {
-        Self { general: self.general.over(lower.general), mesh: self.mesh.over(lower.mesh) }
-    }
-
-    /// Returns the options that are set, as the keys and values of a configuration file.
-    pub(crate) fn to_table(&self) -> Result<toml::Table, Failure> {
-        let mut table = toml::Table::try_from(self)
-            .map_err(|error| Failure::usage(format!("cannot serialize the configuration: {error}")))?;
-        table.retain(|key, value| match value {
-            // These credential flags are mutually exclusive, so omit the unset ones.
-            toml::Value::Boolean(set) => *set || !matches!(key, "open" | "ask-password"),
-            toml::Value::Array(items) => !items.is_empty(),
-            _ => true,
-        });
-        Ok(table)
-    }
-}
 
 /// The configuration from all sources, except for the subcommand's own options.
 #[derive(Debug, Clone, Default)]
@@ -96,6 +65,11 @@ impl Settings {
             ("variable", self.variables.clone()),
             ("file", self.file.clone()),
         ]
+    }
+
+    /// Returns the mesh that the file names, by name or ticket.
+    pub(crate) fn mesh_of_file(&self) -> Option<MeshName> {
+        default_file::mesh_of_file(&self.file.mesh)
     }
 
     /// Returns the address of this machine's service, if it is a member of the command's mesh.
@@ -184,7 +158,7 @@ pub(crate) fn load(cli: &Cli) -> Result<Settings, Failure> {
     }
     if let Some((_, options)) = mesh {
         let given = options.clone().over(variables.mesh.clone());
-        share(Claim::of(&cli.command, &file.mesh), &given, &mut file, &mut service);
+        share(cli.command.claim(&given.clone().over(file.mesh.clone())), &given, &mut file, &mut service);
     }
     let is_open_in_file = is_open && other_mesh.is_none();
     let flags = cli.global.general.clone();
@@ -264,37 +238,6 @@ fn items(text: &str) -> Vec<String> {
         }
     }
     items
-}
-
-/// Returns whether an option is a boolean switch.
-pub(crate) fn is_switch(argument: &Arg) -> bool {
-    let names = argument.get_value_names().unwrap_or_default();
-    matches!(argument.get_action(), ArgAction::SetTrue) || names.iter().any(|name| name == "BOOL")
-}
-
-pub(super) fn flag(argument: &Arg, option: &str, set: bool) -> Vec<OsString> {
-    match argument.get_action() {
-        // Only credentials use `SetTrue`, and setting one to false selects nothing.
-        ArgAction::SetTrue if !set => Vec::new(),
-        ArgAction::SetTrue => vec![format!("--{option}").into()],
-        _ => vec![option_of(option, OsStr::new(if set { "true" } else { "false" }))],
-    }
-}
-
-pub(super) fn option_of(option: &str, value: &OsStr) -> OsString {
-    let mut typed = OsString::from(format!("--{option}="));
-    typed.push(value);
-    typed
-}
-
-/// Parses command-line arguments into a `Layer` of options. On failure, returns the first line of clap's
-/// error message, without its prefix.
-pub(super) fn parse(typed: &[OsString]) -> Result<Layer, String> {
-    Layer::try_parse_from(typed).map_err(|error| {
-        let text = error.to_string();
-        let first = text.lines().next().unwrap_or_default();
-        first.strip_prefix("error: ").unwrap_or(first).to_owned()
-    })
 }
 
 #[cfg(test)]

@@ -43,10 +43,10 @@ pub(crate) struct MeshOptions {
     #[arg(skip)]
     #[serde(skip)]
     pub(crate) default_name: Option<&'static str>,
-    /// Whether the command makes up a password, for a temporary mesh that others join by ticket.
+    /// The command's side of a temporary mesh, which determines its credential.
     #[arg(skip)]
     #[serde(skip)]
-    pub(crate) has_random_password: bool,
+    pub(crate) temporary: Option<Temporary>,
     /// How long the command waits for a store that another process is using.
     #[arg(skip)]
     #[serde(skip)]
@@ -190,6 +190,15 @@ pub(crate) struct MeshOptions {
     #[command(flatten)]
     #[serde(flatten)]
     pub(crate) listener: ListenerOptions,
+}
+
+/// A side of a temporary mesh.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Temporary {
+    /// It makes up the password.
+    Host,
+    /// It joins by ticket.
+    Guest,
 }
 
 /// A set of defaults.
@@ -458,7 +467,7 @@ impl MeshOptions {
             || self.password_file.is_some()
             || self.password_env.is_some()
             || self.ask_password
-            || self.has_random_password
+            || self.temporary.is_some()
             || self.open
     }
 }

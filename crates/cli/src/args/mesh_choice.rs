@@ -23,6 +23,15 @@ pub(crate) fn with_ticket<'a>(given: Option<&'a str>, configured: Option<&'a str
     }
 }
 
+/// The error message for a text that [`is_start_of_ticket`].
+pub(crate) const CUT_TICKET: &str =
+    "this looks like the start of a ticket: copy the whole line, which may have wrapped";
+
+/// Returns whether a valid mesh name is probably a ticket that was cut short. Every ticket begins with `pc1b`.
+pub(crate) fn is_start_of_ticket(name: &str) -> bool {
+    name.len() >= 12 && name.starts_with("pc1b") && name.bytes().all(|byte| byte.is_ascii_alphanumeric())
+}
+
 /// Returns whether `text` is a ticket that admits or enrolls, and so is a secret.
 pub(crate) fn admits(text: &str) -> bool {
     text.parse::<Ticket>().is_ok_and(|ticket| ticket.grant().is_some() || ticket.enrollment().is_some())

@@ -1,8 +1,11 @@
 //! The options of an MQTT listener, and of `mqtt`.
 
+use std::ffi::OsString;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args};
 use peerchannel_mqtt::{BrokerOptions, Endpoint, MosquittoConf, StartError};
 
 use super::mesh::MeshOptions;
@@ -91,6 +94,36 @@ pub(crate) struct MqttPlan {
 }
 
 impl MqttOptions {
+    /// Returns the options that `matches` has, as arguments that mean the same in any folder.
+    pub(super) fn words(matches: &ArgMatches) -> Vec<OsString> {
+        let mut words = Vec::new();
+        for argument in Self::augment_args(clap::Command::new("")).get_arguments() {
+            let id = argument.get_id().as_str();
+            if matches.value_source(id) != Some(ValueSource::CommandLine) {
+                continue;
+            }
+            let flag = OsString::from(format!("--{}", argument.get_long().unwrap_or_default()));
+            if let Ok(Some(path)) = matches.try_get_one::<PathBuf>(id) {
+                words.extend([flag, std::path::absolute(path).unwrap_or_else(|_| path.clone()).into()]);
+            } else if argument.get_action().takes_values() {
+                for value in matches.get_raw(id).into_iter().flatten() {
+                    words.extend([flag.clone(), value.to_owned()]);
+                }
+            } else {
+                words.push(flag);
+            }
+        }
+        words
+    }
+
+    /// Returns the TCP addresses of the endpoints, except those of a `mosquitto.conf`.
+    pub(crate) fn addresses(&self, default: &str) -> Vec<SocketAddr> {
+        if self.mqtt_listen.is_empty() && self.mosquitto_conf.is_none() {
+            return default.parse().into_iter().collect();
+        }
+        self.mqtt_listen.iter().map(Endpoint::address).collect()
+    }
+
     /// Returns the listener, or `None` if there is neither an endpoint nor a `default` for it.
     pub(crate) fn build(mut self, default: Option<&str>) -> Result<Option<MqttPlan>, Failure> {
         let conf = self.mosquitto_conf.as_ref().map(MosquittoConf::read).transpose();

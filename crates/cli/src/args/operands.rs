@@ -12,6 +12,7 @@ use clap::Args;
 use peerchannel::{MeshName, Ticket};
 
 use super::layers::Settings;
+use super::member_path::default_member_file;
 use super::mesh::MeshOptions;
 use super::mesh_choice::mesh_of;
 use super::paths::path;
@@ -178,17 +179,21 @@ impl Operands {
              --mesh {0}",
             shell_word(mesh)
         );
-        // A script that publishes to a second mesh gives that mesh's credential.
-        let is_unlikely = configured.is_some() && !options.has_credential() && !options.has_certificate();
+        // A script that publishes to a second mesh has that mesh's credential.
+        let is_member =
+            mesh_of(mesh).is_some_and(|name| default_member_file(&name).is_ok_and(|path| path.exists()));
+        let has_credential = is_member || options.has_credential() || options.has_certificate();
+        let is_unlikely =
+            !has_credential && (configured.is_some() || without_payload == WithoutPayload::ReadsDevice);
         match operand {
             Some(operand) if is_configured(&operand) => Err(Failure::usage(advice)),
             Some(_) => Ok(None),
             None if is_unlikely && without_payload == WithoutPayload::WaitsForTyping => {
                 Err(Failure::usage(advice))
             }
-            None if is_unlikely || without_payload != WithoutPayload::Proceeds => {
+            None if is_unlikely || without_payload == WithoutPayload::WaitsForTyping => {
                 tell(&format!("note: {advice}"));
-                Ok(Some(Doubt::MayBeMessage))
+                Ok(is_unlikely.then_some(Doubt::MayBeMessage))
             }
             None => Ok(Some(Doubt::MeshMayBeMessage)),
         }

@@ -29,6 +29,15 @@ impl Origins {
             rest.is_some_and(|rest| rest.starts_with([' ', ':'])) || error.contains(&format!("(--{key})"))
         };
         let named = self.0.iter().filter(|(key, _)| is_subject(key));
-        named.map(|(key, source)| format!("note: --{key} comes from {source}")).collect()
+        let mut notes: Vec<_> =
+            named.map(|(key, source)| format!("note: --{key} comes from {source}")).collect();
+        if !notes.is_empty() && error.contains("in use") {
+            notes.push(
+                "note: only one `archive` or `mqtt` can run with it; other commands connect to that service if the \
+                 file has service.store, service.identity and service.listen"
+                    .to_owned(),
+            );
+        }
+        notes
     }
 }

@@ -11,9 +11,8 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use super::general::General;
-use super::layers::Layer;
+use super::layer::Layer;
 use super::mesh::MeshOptions;
-use super::{Command, SubscribeArgs};
 
 /// The name of the table.
 pub(crate) const TABLE: &str = "service";
@@ -35,26 +34,6 @@ pub(super) enum Claim {
     IfFree,
     /// It takes none, because it starts the service.
     Never,
-}
-
-impl Claim {
-    /// Returns the claim of a command, given the configuration file's options.
-    pub(super) const fn of(command: &Command, file: &MeshOptions) -> Self {
-        match command {
-            Command::Archive(_) | Command::Mqtt(_) => Self::Service,
-            Command::Node(_) | Command::Config(_) => Self::Always,
-            // Runs that share an outbox wait for each other, which keeps their messages in order.
-            Command::Publish(_) if file.outbox.is_some() => Self::Always,
-            Command::Subscribe(SubscribeArgs { until_caught_up: false, .. })
-            | Command::Chat(_)
-            | Command::Consume(_)
-            | Command::Reply(_)
-            | Command::ReceiveFiles(_)
-            | Command::Web(_) => Self::IfFree,
-            Command::Init(_) => Self::Never,
-            _ => Self::Briefly,
-        }
-    }
 }
 
 /// Moves the options that describe one process out of `layer`.

@@ -80,9 +80,28 @@ impl Keep {
         lines
     }
 
-    /// Returns a warning if the age is in `m`, which may have been meant as months.
+    /// Returns advice if the rule's pattern looks like a limit, as in `--keep 30d`.
+    pub(crate) fn missing_pattern(&self) -> Option<String> {
+        let text = self.pattern.as_str();
+        let name = limit_name(text)?;
+        Some(format!(
+            "--keep {text} is a channel of that name; for every channel, write --keep '#,{name}={text}'"
+        ))
+    }
+
+    /// Returns a warning if the rule probably keeps less than was meant, as with `m` for months.
     pub(crate) fn warning(&self) -> Option<String> {
+        if let Some(advice) = self.missing_pattern() {
+            return Some(format!("warning: {advice}"));
+        }
         let age = self.text.split(',').find_map(|limit| limit.trim().strip_prefix("age="))?.trim();
+        if age.parse::<u16>().is_ok_and(|number| number < 400) {
+            return Some(format!(
+                "warning: --keep {:?} deletes messages after {age} seconds; write age={age}d for days, or age={age}s to \
+                 confirm",
+                self.text
+            ));
+        }
         let months: u32 =
             age.strip_suffix('m')?.trim().parse().ok().filter(|count| (1..=24).contains(count))?;
         Some(format!(
@@ -198,6 +217,9 @@ mod tests {
         ];
         assert_eq!(Keep::describe_all(&rules), expected);
         assert!(rules[0].warning().unwrap().contains("write age=30d"));
+        for (text, advice) in [("a,age=30", "write age=30d"), ("30d", "write --keep '#,age=30d'")] {
+            assert!(text.parse::<Keep>().unwrap().warning().unwrap().contains(advice), "{text}");
+        }
         for plain in ["a,age=1min", "a,age=30m", "a,age=1h30m"] {
             assert_eq!(plain.parse::<Keep>().unwrap().warning(), None, "{plain}");
         }

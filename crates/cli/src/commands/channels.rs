@@ -11,7 +11,7 @@ use super::status::join_briefly;
 use crate::args::{ChannelsArgs, Settings, duration_text, selected_pattern};
 use crate::failure::Failure;
 use crate::json::{ChannelsLine, Line};
-use crate::output::{say, tell};
+use crate::output::{say, say_unless_closed, tell};
 use crate::printable::printable;
 use crate::session::{self, Traffic};
 use crate::signals::Stop;
@@ -36,7 +36,7 @@ pub(super) async fn run(args: ChannelsArgs, settings: &Settings, mut stop: Stop)
         let matching = if args.pattern.as_str() == "#" { "" } else { "matching " };
         tell(&format!("note: no {matching}channel{readable} has messages"));
     } else {
-        say(&table(&list.channels, SystemTime::now()))?;
+        say_unless_closed(&table(&list.channels, SystemTime::now()))?;
     }
     if !list.complete {
         return Err(Failure::runtime(
@@ -55,17 +55,17 @@ pub(super) async fn list_as_json(mesh: Mesh, channels: Channels, reference: Opti
 }
 
 fn table(channels: &[ChannelInfo], now: SystemTime) -> String {
-    let row = |[messages, values, size, last, place, name]: [&str; 6]| {
-        format!("{messages:>10}  {values:>7}  {size:>10}  {last:>12}  {place:7}  {name}")
+    let row = |[messages, archived, values, size, last, name]: [&str; 6]| {
+        format!("{messages:>10}  {archived:>10}  {values:>7}  {size:>10}  {last:>9}  {name}")
     };
-    let mut lines = vec![row(["messages", "values", "size", "last", "kept in", "channel"])];
+    let mut lines = vec![row(["messages", "archived", "values", "size", "last", "channel"])];
     for info in channels {
         lines.push(row([
             &info.messages.to_string(),
+            &info.archived.to_string(),
             &info.values.to_string(),
             &DecimalBytes(info.bytes).to_string(),
             &age_text(now.duration_since(info.last_published).unwrap_or_default()),
-            if info.archived { "archive" } else { "memory" },
             &printable(info.name.as_str()),
         ]));
     }

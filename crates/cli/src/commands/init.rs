@@ -4,44 +4,35 @@
 //! done, so a run that failed can be repeated.
 
 mod config;
+mod credential;
 mod invitations;
 mod questions;
 mod systemd;
 
-use std::ffi::OsString;
-use std::net::{Ipv6Addr, SocketAddr};
+use std::io::ErrorKind::AddrInUse;
+use std::net::{Ipv6Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use peerchannel::{MemberName, MeshName, Ticket};
-use peerchannel_mqtt::MosquittoConf;
 
 use self::config::ConfigUpdate;
+use self::credential::Credential;
 use self::systemd::Unit;
+use super::mqtt::ENDPOINT;
 use super::permissions::{OWNER, create_member_file};
-use crate::args::{InitArgs, Keep, Layer, MeshOptions, Settings, service, state_folder};
-use crate::credential::{default_member_file, member_file};
+use crate::args::{InitArgs, Keep, Layer, MeshOptions, Settings, default_member_file, service, state_folder};
 use crate::failure::Failure;
 use crate::output::{tell, tell_all};
 use crate::printable::printable;
-use crate::private_file::open_ticket;
 use crate::session;
 use crate::signals::Stop;
 
 /// The default UDP port of the service. It is fixed, because other machines remember it.
 const PORT: u16 = 4555;
 
-/// How this machine gets its credential.
-enum Credential {
-    /// It has one already, or the options name one.
-    Existing,
-    /// It creates the mesh, and this member file.
-    Create(PathBuf),
-    Enroll(Box<Ticket>),
-}
-
 pub(super) async fn run(mut args: InitArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     questions::ask(&mut args, settings, &mut stop).await?;
-    let ticket = ticket(&args)?;
+    let ticket = credential::ticket(&args)?;
     let mesh = match &ticket {
         Some(ticket) => ticket.facts().mesh.to_string(),
         None => session::mesh_name(args.mesh.as_deref(), &settings.complete(args.options.clone()))?,
@@ -50,14 +41,17 @@ pub(super) async fn run(mut args: InitArgs, settings: &Settings, mut stop: Stop)
         MeshName::new(&mesh).map_err(|error| Failure::usage(format!("mesh name {mesh:?}: {error}")))?;
     let mut shared = typed_options(&args, &mesh, ticket.as_ref())?;
     let mut update = ConfigUpdate::open(settings, &mesh)?;
-    let credential = choose_credential(&mesh, ticket, &settings.complete(shared.mesh.clone()), &args)?;
+    let credential = credential::choose(&mesh, ticket, &shared.mesh, &args, settings)?;
     let invitees = invitations::names(&args.invite)?;
-    let unit = match service_command(&args)? {
-        Some(command) => Some(Unit::new(command, update.path())?),
-        None => None,
-    };
+    let unit = unit(&args, update.path())?;
     let mut settings = settings.clone();
     if unit.is_some() {
+        let options = settings.complete(shared.mesh.clone());
+        if options.ask_password || options.password_env.is_some() {
+            return Err(Failure::usage(
+                "a service has no terminal and no variables: give --password-file FILE",
+            ));
+        }
         let typed = service::take_exclusive(&mut shared);
         let defaults = service_defaults(&mesh, &typed, &settings.service)?;
         update.add_service(&typed.clone().over(defaults.clone()))?;
@@ -67,7 +61,7 @@ pub(super) async fn run(mut args: InitArgs, settings: &Settings, mut stop: Stop)
     update.add_shared(&shared)?;
     update.check()?;
 
-    let options = MeshOptions { mesh_name: None, ..shared.mesh };
+    let options = MeshOptions { mesh_name: None, outbox: None, ..shared.mesh };
     let name = shared.mesh.mesh_name.unwrap_or_else(|| mesh.to_string());
     match credential {
         Credential::Existing => {}
@@ -88,14 +82,14 @@ pub(super) async fn run(mut args: InitArgs, settings: &Settings, mut stop: Stop)
             tell(&printable(&format!("joined the mesh {:?} as {:?}", mesh.as_str(), joined.name().as_str())));
         }
     }
-    update.save()?;
+    let is_changed = update.save()?;
     let mut is_serving = false;
     if let Some(unit) = unit {
         create_folders(&settings.service.mesh)?;
         let rules = &settings.service.mesh.keep;
         tell_all(Keep::describe_all(rules).into_iter().map(|rule| format!("the archive {rule}")));
         tell_all(rules.iter().filter_map(Keep::warning));
-        is_serving = unit.start().await?;
+        is_serving = unit.start(is_changed).await?;
     }
     invitations::run(&name, options, invitees, is_serving, &settings, &mut stop).await?;
     tell("this machine is set up; try `peerchannel sub -c chat` and `peerchannel pub -c chat hello`");
@@ -103,23 +97,6 @@ pub(super) async fn run(mut args: InitArgs, settings: &Settings, mut stop: Stop)
         tell("note: the setup belongs to the user that sudo runs as, so those commands need sudo too");
     }
     Ok(())
-}
-
-/// Returns the ticket that the command line gives, if any.
-fn ticket(args: &InitArgs) -> Result<Option<Ticket>, Failure> {
-    let ticket = match (args.mesh.as_deref().or(args.options.mesh_name.as_deref()), &args.options.ticket_file)
-    {
-        (Some(text), _) => text.parse::<Ticket>().ok(),
-        (None, Some(path)) => Some(open_ticket(path)?.0),
-        (None, None) => None,
-    };
-    if ticket.as_ref().is_some_and(|ticket| ticket.grant().is_some()) {
-        return Err(Failure::usage(
-            "this ticket replaces a password only until it expires, so it cannot set up a machine: ask for the \
-             password, and run `peerchannel init MESH --password-file FILE`",
-        ));
-    }
-    Ok(ticket)
 }
 
 /// Returns the options of the command line as the configuration file needs them.
@@ -146,55 +123,26 @@ fn typed_options(args: &InitArgs, mesh: &MeshName, ticket: Option<&Ticket>) -> R
     Ok(Layer { mesh: options, ..Layer::default() })
 }
 
-/// `options` are complete.
-fn choose_credential(
-    mesh: &MeshName,
-    ticket: Option<Ticket>,
-    options: &MeshOptions,
-    args: &InitArgs,
-) -> Result<Credential, Failure> {
-    let path = member_file(mesh.as_str(), options)?;
-    let is_member = path.as_deref().is_some_and(Path::exists);
-    let has_other = path.is_none() && (options.has_credential() || options.has_certificate());
-    if has_other && !args.invite.is_empty() {
-        return Err(Failure::usage(
-            "--invite is for a mesh that `init` has created; with a password, certificates or --open, run the same \
-             `init` on the other machines",
-        ));
+/// Returns the unit of the service, if one is requested.
+fn unit(args: &InitArgs, config: &Path) -> Result<Option<Unit>, Failure> {
+    if let Some(warning) = args.options.keep.iter().find_map(Keep::missing_pattern) {
+        return Err(Failure::usage(warning));
     }
-    let credential = match ticket {
-        Some(ticket) if ticket.enrollment().is_some() && has_other => {
-            return Err(Failure::usage(
-                "the ticket is the whole credential: remove the password, certificate or --open",
-            ));
-        }
-        Some(ticket) if ticket.enrollment().is_some() => Credential::Enroll(Box::new(ticket)),
-        _ if is_member || has_other => Credential::Existing,
-        Some(_) => {
-            return Err(Failure::usage(
-                "this ticket only locates the mesh: add its --password-file, or ask for a line from \
-                 `peerchannel init --invite NAME`",
-            ));
-        }
-        None => Credential::Create(path.map_or_else(|| default_member_file(mesh), Ok)?),
-    };
-    if !args.seal.is_empty() && !matches!(credential, Credential::Create(_)) {
-        return Err(Failure::usage("--seal is only for a new mesh"));
+    if !args.has_broker() {
+        return args.has_service().then(|| Unit::new(vec!["archive".into()], config)).transpose();
     }
-    Ok(credential)
-}
-
-/// Returns the arguments of the service, if one is requested.
-fn service_command(args: &InitArgs) -> Result<Option<Vec<OsString>>, Failure> {
-    let is_archive = args.archive || args.options.store.is_some() || !args.options.keep.is_empty();
-    Ok(match &args.mosquitto_conf {
-        Some(path) => {
-            MosquittoConf::read(path).map_err(|error| Failure::usage(error.to_string()))?;
-            Some(vec!["mqtt".into(), "--mosquitto-conf".into(), absolute(path)?.into()])
-        }
-        None if args.mqtt => Some(vec!["mqtt".into()]),
-        None => is_archive.then(|| vec!["archive".into()]),
-    })
+    args.broker.clone().build(Some(ENDPOINT))?;
+    let unit = Unit::new([vec!["mqtt".into()], args.broker_words.clone()].concat(), config)?;
+    let is_taken =
+        |address: &SocketAddr| TcpListener::bind(address).is_err_and(|error| error.kind() == AddrInUse);
+    if !unit.is_written()
+        && let Some(address) = args.broker.addresses(ENDPOINT).into_iter().find(is_taken)
+    {
+        return Err(Failure::runtime(format!(
+            "another program, such as Mosquitto, listens at {address}: stop it, or give another --mqtt-listen ADDR:PORT"
+        )));
+    }
+    Ok(Some(unit))
 }
 
 /// Returns the options that a service needs, and that neither the command line nor the file has.

@@ -45,7 +45,14 @@ pub(super) async fn run(args: InviteArgs, settings: &Settings, mut stop: Stop) -
         return member::run(args, invitee, settings, stop).await;
     }
     let revoked = args.revoke.as_deref().map(read_ticket).transpose()?;
-    let Some(mesh) = session::visit(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {
+    let joined = session::visit(args.mesh.as_deref(), args.options, settings, &mut stop).await;
+    let joined = joined.map_err(|failure| match failure {
+        Failure::Usage(text) if !settings.credential_note().is_empty() => Failure::Usage(format!(
+            "{text}\n  the first argument is the mesh; `peerchannel init --invite NAME` adds a machine to the configured one"
+        )),
+        failure => failure,
+    });
+    let Some(mesh) = joined? else {
         return Ok(());
     };
     let events = mesh.events();

@@ -20,7 +20,7 @@ use crate::watch::watch_as_first;
 const NAME: &str = "mqtt";
 
 /// The default endpoint: MQTT's registered port, on loopback.
-const ENDPOINT: &str = "127.0.0.1:1883";
+pub(super) const ENDPOINT: &str = "127.0.0.1:1883";
 
 /// The default of `max_message`. It fits a camera's image, and is half of what other members accept by default.
 const MESSAGE_MAX: usize = 8 << 20;

@@ -8,8 +8,8 @@ use peerchannel::error::IssueError;
 use peerchannel::security::{MemberCredential, create_sealed_mesh};
 use peerchannel::{ChannelPattern, Error, MeshName, Ticket};
 
-use crate::args::{CreateArgs, EnrollArgs, Settings};
-use crate::credential::{default_member_file, member_file};
+use crate::args::{CreateArgs, EnrollArgs, Settings, default_member_file};
+use crate::credential::member_file;
 use crate::failure::{Failure, with_causes};
 use crate::input::{self, InputLine};
 use crate::output::{say, tell};

@@ -4,6 +4,7 @@ mod all;
 mod jobs;
 mod target;
 
+use std::convert::Infallible;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
@@ -16,10 +17,10 @@ use self::target::Target;
 use crate::args::{Doubt, Payload, RequestArgs, Resolved, Settings, WithoutPayload};
 use crate::failure::Failure;
 use crate::input::{self, InputLine, unread};
-use crate::output::Lines;
+use crate::output::{Lines, tell};
 use crate::printable::printable;
 use crate::signals::Stop;
-use crate::watch::{no_member_failure, watch_quietly};
+use crate::watch::{EARLY_NOTE, no_member_failure, watch_quietly};
 use crate::{payload, session};
 
 /// Interval between reads of the member list while waiting for members. The list is local, so reading it is
@@ -78,7 +79,10 @@ pub(super) async fn run(args: RequestArgs, settings: &Settings, mut stop: Stop) 
                 all::Survey::new(&target, payload, replies_min).run(remaining(), format, &lines).await
             }
             Input::Payload(payload) => {
-                let answer = target.ask(payload, remaining()).await;
+                let answer = tokio::select! {
+                    answer = target.ask(payload, remaining()) => answer,
+                    never = note_slow_reply(channel.as_str()) => match never {},
+                };
                 let reply = answer.result.map_err(|failed| Failure::runtime(failed.detail))?;
                 // If stdout is closed, `Written` reports the error.
                 let _ = lines.bytes(format.bytes("", &reply)).await;
@@ -104,6 +108,15 @@ pub(super) async fn run(args: RequestArgs, settings: &Settings, mut stop: Stop) 
     };
     drop(lines);
     result.and(flushed).and(written.wait().await)
+}
+
+/// Tells a person what a request may be waiting for. A script gets no note, because a slow reply is normal.
+async fn note_slow_reply(channel: &str) -> Infallible {
+    if std::io::stderr().is_terminal() {
+        tokio::time::sleep(EARLY_NOTE).await;
+        tell(&format!("note: no reply yet; a `reply` command must be running with the channel {channel:?}"));
+    }
+    std::future::pending().await
 }
 
 async fn read_payload(source: Option<Payload>, stop: &mut Stop) -> Result<Input, Failure> {

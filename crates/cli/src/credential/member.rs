@@ -3,18 +3,11 @@
 use std::path::PathBuf;
 
 use peerchannel::{MeshName, Ticket};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::{VARIABLE, tickets};
-use crate::args::{MeshOptions, config_folder};
+use crate::args::{MeshOptions, default_member_file};
 use crate::failure::Failure;
 use crate::private_file::open_ticket;
-
-/// The characters of a mesh name that are escaped in a file name.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
-
-/// Maximum length of a file's stem, which leaves room for the suffixes of the files beside it.
-const STEM_MAX: usize = 200;
 
 /// Returns the member file with which a command joins: the named one, or else the default one if it exists or a
 /// ticket will create it. `mesh` is a name or a ticket, and `options` are complete.
@@ -35,14 +28,4 @@ pub(crate) fn member_file(mesh: &str, options: &MeshOptions) -> Result<Option<Pa
         return Ok(None);
     }
     Ok(default_member_file(&name).ok().filter(|path| path.symlink_metadata().is_ok()))
-}
-
-/// Returns the path of a mesh's member file if no option names one.
-pub(crate) fn default_member_file(mesh: &MeshName) -> Result<PathBuf, Failure> {
-    let stem = utf8_percent_encode(mesh.normalized().as_str(), ESCAPED).to_string();
-    match config_folder() {
-        Some(folder) if stem.len() <= STEM_MAX => Ok(folder.join("members").join(stem + ".member")),
-        Some(_) => Err(Failure::usage("the mesh name is too long for a file name: give --member-file FILE")),
-        None => Err(Failure::usage("this user has no home folder: give --member-file FILE")),
-    }
 }

@@ -25,7 +25,7 @@ struct ChannelLine {
     values: u64,
     bytes: u64,
     last_published_ms: u64,
-    archived: bool,
+    archived: u64,
 }
 
 impl ChannelsLine {

@@ -96,12 +96,14 @@ fn merge(merged: &mut BTreeMap<ChannelName, ChannelInfo>, summary: ChannelSummar
         values: 0,
         bytes: 0,
         last_published: UNIX_EPOCH,
-        archived: false,
+        archived: 0,
     });
     let last_published = UNIX_EPOCH + Duration::from_millis(summary.last_ms.min(LAST_MS_MAX));
     info.messages = info.messages.max(summary.messages);
     info.values = info.values.max(summary.values);
     info.bytes = info.bytes.max(summary.bytes);
     info.last_published = info.last_published.max(last_published);
-    info.archived |= tier == Tier::Archive;
+    if tier == Tier::Archive {
+        info.archived = info.archived.max(summary.messages);
+    }
 }

@@ -29,6 +29,6 @@ pub struct ChannelInfo {
     pub bytes: u64,
     /// When the newest message was published, by its publisher's clock.
     pub last_published: SystemTime,
-    /// Whether an archive has any of it on disk.
-    pub archived: bool,
+    /// The number of messages that an archive has on disk.
+    pub archived: u64,
 }

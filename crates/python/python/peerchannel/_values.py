@@ -117,8 +117,8 @@ class ChannelInfo:
     """The size of the messages and values, with signatures and other overhead."""
     last_published: float
     """When the newest message was published, in seconds since 1970."""
-    archived: bool
-    """Whether an archive has any of it on disk."""
+    archived: int
+    """The number of messages that an archive has on disk."""
 
 
 @dataclass(frozen=True, kw_only=True)

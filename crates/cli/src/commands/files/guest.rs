@@ -6,10 +6,10 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use peerchannel::{Events, MemberLoss, Mesh, MeshEvent, NodeId, Ticket};
+use peerchannel::{MemberLoss, Mesh, MeshEvent, NodeId, Refusal, Ticket, TicketRefusal};
 use tokio::time::{sleep, timeout};
 
-use crate::args::{MeshOptions, Settings, state_folder};
+use crate::args::{MeshOptions, Settings, Temporary, state_folder};
 use crate::commands::invite::{ADMIT_LIFETIME, fault, warn_if_unreachable};
 use crate::credential::member_file;
 use crate::failure::Failure;
@@ -17,6 +17,7 @@ use crate::output::{say, tell};
 use crate::printable::shell_word;
 use crate::session;
 use crate::signals::Stop;
+use crate::watch::EARLY_NOTE;
 
 /// How the name of a temporary mesh begins.
 const MESH_PREFIX: &str = "send-file-";
@@ -42,7 +43,7 @@ pub(super) async fn host(
         )));
     }
     let own_settings = settings.without_mesh();
-    options.has_random_password = true;
+    options.temporary = Some(Temporary::Host);
     options.resolver = own_settings.complete(options.clone()).resolver;
     if options.resolver.is_empty() {
         options.resolver = enrolled_directories(settings);
@@ -88,6 +89,19 @@ async fn print_command(mesh: &Mesh, files: usize, channel: &str, receivers: u64)
     say(&format!("peerchannel receive-files --dir . --count {files}{channel} {ticket}"))
 }
 
+/// Returns only if the sender is not reached.
+async fn await_sender(mesh: &Mesh) -> Failure {
+    const CAUSES: &str = "its `send-file` must still be running, which ends after one transfer, and on another network \
+                          it needs a directory in --resolver";
+    if timeout(EARLY_NOTE, mesh.wait_online()).await.is_err() {
+        tell(&format!("note: no answer from the sender yet: {CAUSES}"));
+    }
+    if timeout(SENDER_TIMEOUT, mesh.wait_online()).await.is_ok() {
+        std::future::pending::<()>().await;
+    }
+    Failure::runtime(format!("the sender does not answer: {CAUSES}"))
+}
+
 /// The receiver's side of a temporary mesh.
 pub(super) struct Guest {
     sender: NodeId,
@@ -96,7 +110,7 @@ pub(super) struct Guest {
 }
 
 impl Guest {
-    /// Returns `None` unless `mesh` is a ticket from `send-file --invite`. Otherwise sets the identity in `options`.
+    /// Returns `None` unless `mesh` is a ticket from `send-file --invite`. Otherwise amends `options` for it.
     pub(super) fn of(mesh: Option<&str>, options: &mut MeshOptions) -> Option<Self> {
         let ticket: Ticket = mesh?.parse().ok()?;
         if !ticket.facts().mesh.as_str().starts_with(MESH_PREFIX) || ticket.grant().is_none() {
@@ -105,6 +119,7 @@ impl Guest {
         let id = blake3::hash(ticket.to_string().as_bytes()).to_hex();
         let folder = state_folder().map(|state| state.join("tickets").join(&id[..16]));
         let folder = folder.filter(|folder| fs::create_dir_all(folder).is_ok());
+        options.temporary = Some(Temporary::Guest);
         if options.identity.is_none() {
             options.identity = folder.as_deref().map(|folder: &Path| folder.join("node.key"));
         }
@@ -112,23 +127,31 @@ impl Guest {
     }
 
     /// Returns once the files can no longer arrive.
-    pub(super) async fn sender_gone(&self, mesh: &Mesh, mut events: Events) -> Failure {
-        if timeout(SENDER_TIMEOUT, mesh.wait_online()).await.is_err() {
-            return Failure::runtime(
-                "the sender does not answer: its `send-file` must still be running, and on another network it needs \
-                 a directory in --resolver",
-            );
-        }
-        while let Some(event) = events.next().await {
-            if matches!(event, MeshEvent::MemberDown { node, reason: MemberLoss::Left, .. } if node == self.sender)
-            {
-                break;
+    pub(super) async fn watch(&self, mesh: &Mesh) -> Failure {
+        let mut events = mesh.events();
+        let follow = async {
+            while let Some(event) = events.next().await {
+                match event {
+                    MeshEvent::Refused { reason: Refusal::Ticket(TicketRefusal::UsedUp), .. } => {
+                        return Failure::runtime(
+                            "another receiver has used this command: ask the sender for a new one",
+                        );
+                    }
+                    MeshEvent::MemberDown { node, reason: MemberLoss::Left, .. } if node == self.sender => {
+                        break;
+                    }
+                    _ => {}
+                }
             }
+            sleep(FINISH_TIME).await;
+            Failure::runtime(
+                "the sender has stopped: ask for a new command, which resumes the download in this folder",
+            )
+        };
+        tokio::select! {
+            failure = follow => failure,
+            failure = await_sender(mesh) => failure,
         }
-        sleep(FINISH_TIME).await;
-        Failure::runtime(
-            "the sender has stopped: ask for a new command, which resumes the download in this folder",
-        )
     }
 
     /// Deletes the identity, after the files have arrived.

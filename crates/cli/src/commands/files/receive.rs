@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerchannel::Mesh;
-use peerchannel_content::{ContentEvent, ContentOptions, Contents, Info};
+use peerchannel_content::{ContentEvent, ContentOptions, Contents, Info, Kind};
 
 use super::guest::Guest;
 use super::{after, bytes, label, name};
@@ -41,15 +41,14 @@ pub(crate) async fn receive(
     options.size_max = args.max_size.unwrap_or(options.size_max);
     options.accept_folders = true;
     options.replace = args.replace;
-    let mut tally = Tally { size_max: options.size_max, ..Tally::default() };
+    let mut tally = Tally { size_max: options.size_max, needs_all: guest.is_some(), ..Tally::default() };
     session::require(&mesh, |rights| rights.check_exchange(&channel.normalized())).await?;
     let contents = Contents::new(mesh.channel(channel.as_str()), options);
     let (lines, written) = Lines::stdout();
-    let events = mesh.events();
-    let sender_gone = async {
+    let watching = async {
         match &guest {
-            Some(guest) => guest.sender_gone(&mesh, mesh.events()).await,
-            None => std::future::pending().await,
+            Some(guest) => guest.watch(&mesh).await,
+            None => watch(&mesh, mesh.events(), None).await,
         }
     };
     let ended = tokio::select! {
@@ -65,8 +64,7 @@ pub(crate) async fn receive(
             Some(count) => Err(interrupted(tally.taken, count)),
             None => tally.check(),
         },
-        failure = watch(&mesh, events, None) => Err(failure),
-        failure = sender_gone => Err(failure),
+        failure = watching => Err(failure),
         // A closed stdout, as after `head`, is a normal end.
         () = lines.closed() => Ok(()),
     };
@@ -87,6 +85,8 @@ struct Tally {
     taken: u64,
     /// Maximum accepted size, in bytes. Declining a larger file is not a failure.
     size_max: u64,
+    /// Whether one failed file ends the command.
+    needs_all: bool,
     /// The names of files that failed or are incomplete.
     missing: BTreeSet<String>,
 }
@@ -159,7 +159,18 @@ async fn take(
             }
             ContentEvent::Failed { info, why } => {
                 drop(fetched.remove(&bar_key(&info)));
-                bars.tell(&format!("{} is declined: {why}", label(&info)));
+                let text = format!("{} is declined: {why}", label(&info));
+                if tally.needs_all {
+                    let space = if info.kind == Kind::Folder {
+                        "; a folder briefly needs twice its size on disk"
+                    } else {
+                        ""
+                    };
+                    return Err(Failure::runtime(format!(
+                        "{text}\n  run the same command again to resume{space}"
+                    )));
+                }
+                bars.tell(&text);
             }
             ContentEvent::Superseded { info } => {
                 let was_fetched = fetched.remove(&bar_key(&info)).is_some();

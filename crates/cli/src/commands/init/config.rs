@@ -1,12 +1,14 @@
 //! Adds keys to the configuration file, and leaves what it has as it is.
 
+use std::fs::{self, Metadata};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use peerchannel::MeshName;
 use toml::{Table, Value};
 
 use super::{absolute, create_folder};
-use crate::args::{ConfigFile, Layer, Settings, check_file, mesh_of, service, text_of_file};
+use crate::args::{ConfigFile, Layer, Settings, check_file, service, text_of_file};
 use crate::failure::Failure;
 use crate::new_file::{self, Readers};
 use crate::output::tell;
@@ -18,6 +20,8 @@ pub(super) struct ConfigUpdate {
     text: String,
     keys: Table,
     added: String,
+    /// The lines to put after the header `[service]`, if the text has one.
+    added_to_table: String,
 }
 
 impl ConfigUpdate {
@@ -34,7 +38,7 @@ impl ConfigUpdate {
         };
         // The settings were read from this text, so it is valid.
         let keys: Table = text.parse().unwrap_or_default();
-        if let Some(other) = keys.get("mesh").and_then(Value::as_str).and_then(mesh_of)
+        if let Some(other) = settings.mesh_of_file()
             && other != mesh.normalized()
         {
             return Err(Failure::runtime(format!(
@@ -44,7 +48,7 @@ impl ConfigUpdate {
                 other.as_str()
             )));
         }
-        Ok(Self { path: absolute(path)?, text, keys, added: String::new() })
+        Ok(Self { path: absolute(path)?, text, keys, added: String::new(), added_to_table: String::new() })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -64,8 +68,12 @@ impl ConfigUpdate {
 
     /// Adds options for the service.
     pub(super) fn add_service(&mut self, options: &Layer) -> Result<(), Failure> {
-        let lines = self.lines(options.to_table()?, &format!("{}.", service::TABLE))?;
-        if !lines.is_empty() {
+        let prefix = format!("{}.", service::TABLE);
+        let lines = self.lines(options.to_table()?, &prefix)?;
+        if self.text.lines().any(is_service_header) {
+            self.added_to_table =
+                lines.split_inclusive('\n').map(|line| line.trim_start_matches(&prefix)).collect();
+        } else if !lines.is_empty() {
             self.added += &format!(
                 "\n# Only `archive` and `mqtt` use these. Other commands connect to that process.\n{lines}"
             );
@@ -105,19 +113,59 @@ impl ConfigUpdate {
     }
 
     fn new_text(&self) -> String {
-        if self.text.is_empty() { self.added.clone() } else { format!("{}\n{}", self.added, self.text) }
+        let mut text = self.added.clone();
+        if !text.is_empty() && !self.text.is_empty() {
+            text.push('\n');
+        }
+        for line in self.text.lines() {
+            text.extend([line, "\n"]);
+            if is_service_header(line) {
+                text += &self.added_to_table;
+            }
+        }
+        text
     }
 
-    pub(super) fn save(self) -> Result<(), Failure> {
-        if self.added.is_empty() {
-            return Ok(());
+    /// Writes the file, and returns whether anything was added.
+    pub(super) fn save(self) -> Result<bool, Failure> {
+        if self.added.is_empty() && self.added_to_table.is_empty() {
+            return Ok(false);
         }
         // The file may be a link into a repository of dotfiles.
         let target = self.path.canonicalize().unwrap_or_else(|_| self.path.clone());
+        let before = target.metadata().ok();
+        if before.is_some() && text_of_file(&target)? != self.text {
+            return Err(Failure::runtime(format!(
+                "{} has changed meanwhile: run this again",
+                self.path.display()
+            )));
+        }
         target.parent().map_or(Ok(()), create_folder)?;
         new_file::replace(&target, self.new_text().as_bytes(), Readers::Owner)?;
-        let action = if self.text.is_empty() { "wrote" } else { "added to" };
+        if let Some(before) = &before {
+            restore_access(&target, before).map_err(|error| {
+                Failure::runtime(format!(
+                    "cannot restore the owner and mode of {}: {error}",
+                    target.display()
+                ))
+            })?;
+        }
+        let action = if before.is_some() { "added to" } else { "wrote" };
         tell(&printable(&format!("{action} {}", self.path.display())));
-        Ok(())
+        Ok(true)
     }
+}
+
+fn is_service_header(line: &str) -> bool {
+    line.split('#').next().is_some_and(|code| code.trim() == "[service]")
+}
+
+fn restore_access(path: &Path, before: &Metadata) -> io::Result<()> {
+    #[cfg(unix)]
+    {
+        use std::os::unix::fs::{MetadataExt as _, chown};
+
+        chown(path, Some(before.uid()), Some(before.gid()))?;
+    }
+    fs::set_permissions(path, before.permissions())
 }

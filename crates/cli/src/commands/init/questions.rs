@@ -28,9 +28,7 @@ pub(super) async fn ask(args: &mut InitArgs, settings: &Settings, stop: &mut Sto
     let mesh = answer.strip_prefix("peerchannel init ").unwrap_or(&answer);
     let is_new = mesh.parse::<Ticket>().is_err();
     args.mesh = Some(if mesh.is_empty() { "home" } else { mesh }.to_owned());
-    let has_service =
-        args.archive || args.mqtt || args.mosquitto_conf.is_some() || args.options.store.is_some();
-    while !has_service && args.options.keep.is_empty() {
+    while !args.has_service() {
         let age = terminal
             .ask("Keep messages here with a service? Give a time such as 30d, or nothing for no:")
             .await?;

@@ -48,14 +48,14 @@ impl Unit {
         Ok(unit)
     }
 
-    fn is_written(&self) -> bool {
+    pub(super) fn is_written(&self) -> bool {
         let size = self.path.metadata().map(|metadata| metadata.len());
         size.is_ok_and(|size| size == self.text.len() as u64)
             && std::fs::read(&self.path).is_ok_and(|text| text == self.text.as_bytes())
     }
 
     /// Writes, enables and starts the unit. Without systemd, prints what to run instead, and returns `false`.
-    pub(super) async fn start(self) -> Result<bool, Failure> {
+    pub(super) async fn start(self, is_config_changed: bool) -> Result<bool, Failure> {
         if let Err(why) = systemctl(&["show-environment"]).await {
             let words: Vec<_> = self.arguments.iter().map(shell_word).collect();
             tell(&format!(
@@ -65,11 +65,15 @@ impl Unit {
             ));
             return Ok(false);
         }
+        let mut steps = vec![&["daemon-reload"][..], &["enable", "--now", NAME]];
+        if is_config_changed && self.is_written() {
+            steps.push(&["restart", NAME]);
+        }
         if !self.is_written() {
             self.path.parent().map_or(Ok(()), create_folder)?;
             new_file::replace(&self.path, self.text.as_bytes(), Readers::All)?;
         }
-        for arguments in [&["daemon-reload"][..], &["enable", "--now", NAME]] {
+        for arguments in steps {
             let started = systemctl(arguments).await;
             started
                 .map_err(|why| Failure::runtime(format!("cannot start {}: {why}", self.path.display())))?;

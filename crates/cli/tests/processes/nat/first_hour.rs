@@ -1,6 +1,7 @@
 //! End-to-end tests of the README's two jobs, with its commands, and of the tickets of a first member.
 
 use std::fs;
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Command;
@@ -104,7 +105,7 @@ fn sensors_on_three_machines_have_a_history_after_one_command_on_each() {
     assert!(init.stderr().contains("keeps every channel for 30 days"), "{}", init.stderr());
 
     kitchen.run(readme("peerchannel pub -c sensors")).expect(0, &[]);
-    assert!(first.run(readme("peerchannel channels")).stdout.contains("archive  sensors/kitchen"));
+    assert!(first.run(readme("peerchannel channels")).stdout.contains("ago  sensors/kitchen"));
     archive.crash();
     let _archive = first.start_unit();
     let history = garage.run(readme("peerchannel sub --match"));
@@ -120,6 +121,39 @@ fn sensors_on_three_machines_have_a_history_after_one_command_on_each() {
 }
 
 #[test]
+fn machine_joins_through_two_nats_after_mistakes_that_leave_its_line_unused() {
+    let Some(mut lab) = lab() else { return };
+    let (_directory, uri) = service(&lab.public().unwrap(), "");
+    let [first, second] =
+        [Access::Home, Access::Symmetric].map(|access| Machine::new(lab.host(access).unwrap()));
+    let mut init = first.start(&format!("peerchannel init home --archive --resolver {uri} --invite second"));
+    let _archive = first.start_unit();
+    let line = printed(&init, 1).remove(0);
+    first.run(&line).expect(1, &["probably for another machine"]);
+    second.run(&line[..80]).expect(2, &["the start of a ticket"]);
+    second.run(&line).expect(0, &["joined the mesh"]);
+    assert_succeeds(&mut init);
+    second.run("peerchannel pub -c c hello --stored 1").expect(0, &[]);
+}
+
+#[test]
+fn service_gets_the_mqtt_options_unless_its_port_is_taken() {
+    let Some(mut lab) = lab() else { return };
+    let machine = Machine::new(lab.host(Access::Home).unwrap());
+    let _mosquitto = machine.host.enter(|| Ok(TcpListener::bind("127.0.0.1:1883")?)).unwrap();
+    machine.run("peerchannel init home --mqtt").expect(1, &["give another --mqtt-listen"]);
+    assert!(!machine.path(".config").exists());
+    machine.home.secret("acl", "topic readwrite #");
+    let mut init =
+        machine.start("peerchannel init home --mqtt-listen :1884 --mqtt-allow-anonymous --mqtt-acl-file acl");
+    let broker = machine.start_unit();
+    assert_succeeds(&mut init);
+    assert!(printed(&broker, 1)[0].contains(":1884"));
+    let unit = fs::read_to_string(machine.path(".config/systemd/user/peerchannel.service")).unwrap();
+    assert!(unit.contains("\"--mqtt-acl-file\" \"/"), "{unit}");
+}
+
+#[test]
 fn init_keeps_an_existing_file_and_credential() {
     let Some(mut lab) = lab() else { return };
     let machine = Machine::new(lab.host(Access::Home).unwrap());
@@ -132,6 +166,33 @@ fn init_keeps_an_existing_file_and_credential() {
     assert!(text.starts_with("mesh = \"ops\"\npassword-file = \"/"), "{text}");
     assert!(text.ends_with("# mine\n[tuning]\nmax_message = 1000\n"), "{text}");
     assert!(!machine.path(".config/peerchannel/members").exists());
+}
+
+#[test]
+fn init_can_be_repeated_and_never_switches_to_another_mesh() {
+    let Some(mut lab) = lab() else { return };
+    let machine = Machine::new(lab.host(Access::Home).unwrap());
+    machine.home.secret("pass", PASSWORD);
+    machine.run("env PEERCHANNEL_PASSWORD_FILE=pass peerchannel init home").expect(2, &["does not save"]);
+    machine.configure("[service] # mine\nlisten = ':4000'");
+    machine.run("peerchannel init home --seal 'x/#'").expect(0, &["created the mesh"]);
+    machine.run("peerchannel init home --seal 'x/#'").expect(0, &[]);
+    machine.run("peerchannel init home --seal 'y/#'").expect(2, &["only for a new mesh"]);
+    machine.run("peerchannel init home -p pass").expect(1, &["would lead to a different mesh"]);
+
+    let mut init = machine.start("peerchannel init --archive");
+    let _archive = machine.start_unit();
+    assert_succeeds(&mut init);
+    machine.run("peerchannel init --keep '#,age=30d'").expect(0, &["added to"]);
+    assert!(fs::read_to_string(machine.path("systemctl.log")).unwrap().contains("restart"));
+
+    let other = Machine::new(lab.beside(&machine.host).unwrap());
+    let ticket = machine.run("peerchannel invite").stdout;
+    other.home.secret("ticket", &ticket);
+    other.run("peerchannel init home --ticket-file ticket").expect(2, &["creates none"]);
+    other.configure(&format!("resolver = '{}'", ticket.trim()));
+    other.run("peerchannel init home").expect(2, &["creates none"]);
+    other.run("peerchannel init work").expect(1, &["is for the mesh \"home\""]);
 }
 
 /// Sends a folder with the README's command.
@@ -172,11 +233,11 @@ fn printed_command_admits_one_receiver_which_may_run_it_again() {
     sender.home.secret("letter", "dear friend");
     let mut sending = sender.start("peerchannel send-file --invite letter");
     let line = printed(&sending, 1).remove(0);
-    let declining = friend.start(&format!("{line} --max-size 1"));
-    declining.wait_stderr("is declined", ONLINE);
-    declining.crash();
-    stranger.run(&line).expect(1, &["used up"]);
-    friend.run(&line).expect(0, &[]);
+    friend.run(&format!("{line} --max-size 1")).expect(1, &["is declined", "run the same command again"]);
+    stranger.run(&line).expect(1, &["another receiver has used this command"]);
+    let start: String = line.chars().take(120).collect();
+    stranger.run(&start).expect(2, &["the start of a ticket"]);
+    friend.run(&format!("env PEERCHANNEL_PASSWORD=unrelated {line}")).expect(0, &[]);
     assert_succeeds(&mut sending);
 }
 

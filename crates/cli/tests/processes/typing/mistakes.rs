@@ -20,8 +20,10 @@ fn message_given_with_the_short_flag_of_the_mesh_is_refused() {
     let unconfigured = "pub -c chat -m hello --no-config --open -l localhost:0 -r none";
     enter(&place, unconfigured).expect(0, &["-m names the mesh"]);
     if cfg!(unix) {
-        let without_input = typed(&place, unconfigured).stdin(Stdio::null()).output().unwrap();
-        assert_eq!(without_input.status.code(), Some(2));
+        let status = |line| typed(&place, line).stdin(Stdio::null()).output().unwrap().status.code();
+        assert_eq!(status(unconfigured), Some(0), "a script has given the mesh's credential");
+        write_default_file(&place, "open = true\nlisten = 'localhost:0'\nresolver = 'none'");
+        assert_eq!(status("pub -c chat -m hello"), Some(2));
     }
 }
 
@@ -52,7 +54,7 @@ fn channels_are_listed_as_text_and_json() {
     enter(&place, "pub -c state --keyed door open").expect(0, &[]);
     let table = enter(&place, "channels").stdout;
     let row: Vec<_> = table.lines().nth(1).unwrap().split_whitespace().collect();
-    assert_eq!((&row[..2], &row[5..]), (&["1", "1"][..], &["ago", "memory", "state"][..]), "{table}");
+    assert_eq!((&row[..3], &row[6..]), (&["1", "0", "1"][..], &["ago", "state"][..]), "{table}");
     ann.send(&json!({ "cmd": "channels", "ref": 7 }));
     let reply = ann.wait("channels", ONLINE).event;
     assert_eq!((&reply["ref"], &reply["channels"][0]["name"]), (&json!(7), &json!("state")));

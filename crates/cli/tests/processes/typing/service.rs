@@ -35,7 +35,7 @@ fn daily_commands_work_beside_the_archive() {
         assert_prints(&daily(&place, "pub -c sensors/hall 19 --stored 1"), &["stored by an archive"]);
         assert_prints(&daily(&place, "sub --match 'sensors/#' --since 30d --until-caught-up"), &["19"]);
         assert_prints(&daily(&place, "members"), &["(this node)"]);
-        assert_prints(&daily(&place, "channels"), &["archive  sensors/hall"]);
+        assert_prints(&daily(&place, "channels"), &["ago  sensors/hall"]);
         let doctor = daily(&place, "doctor home");
         assert!(!doctor.stdout.contains("FAIL"), "{doctor:?}");
         enter(&place, "archive").expect(1, &["in use", "comes from the configuration file"]);

@@ -30,15 +30,12 @@ async fn channels_of_archives_and_of_memory_are_listed_once() {
         ann.channel("state").message(value).key(key).await.unwrap().committed().await.unwrap();
     }
     let reader = join_via(&archive, world.join("reader")).await;
-    assert_eq!(
-        listed(&reader, "#").await,
-        (vec!["sensors/hall 5 0 true".into(), "state 3 1 false".into()], true)
-    );
-    assert_eq!(listed(&reader, "+").await.0, ["state 3 1 false"]);
+    assert_eq!(listed(&reader, "#").await, (vec!["sensors/hall 5 0 5".into(), "state 3 1 0".into()], true));
+    assert_eq!(listed(&reader, "+").await.0, ["state 3 1 0"]);
 
     kill(&world, archive);
     sleep(Duration::from_secs(60)).await;
-    assert_eq!(listed(&reader, "sensors/#").await, (vec!["sensors/hall 5 0 false".into()], false));
+    assert_eq!(listed(&reader, "sensors/#").await, (vec!["sensors/hall 5 0 0".into()], false));
 }
 
 #[tokio::test(start_paused = true)]
@@ -53,7 +50,7 @@ async fn list_of_several_pages_has_every_channel() {
     publish(&archive, "c/0", 0..1, 1).await;
     sleep(Duration::from_secs(5)).await;
     let (rows, complete) = listed(&reader, "#").await;
-    assert_eq!((rows.len(), rows[0].as_str(), complete), (1100, "c/0 2 0 true", true));
+    assert_eq!((rows.len(), rows[0].as_str(), complete), (1100, "c/0 2 0 2", true));
 }
 
 #[tokio::test(start_paused = true)]
