@@ -4,7 +4,7 @@
 //! fills up, and then the task's subscription does. A full subscription either applies backpressure or
 //! reports how many messages it dropped.
 
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -163,6 +163,11 @@ pub(crate) fn tell(text: &str) {
     let text = abridged(text);
     let mut stderr = io::stderr().lock();
     let _ = stderr.write_all(text.as_bytes()).and_then(|()| stderr.write_all(b"\n"));
+}
+
+/// Returns whether a person reads stderr. Guesses and progress are printed only then, because cron mails any output.
+pub(crate) fn is_interactive() -> bool {
+    io::stderr().is_terminal()
 }
 
 /// Prints each line to stderr.

@@ -2,7 +2,6 @@
 //! command fail.
 
 use std::convert::Infallible;
-use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use peerchannel::{Events, Mesh, MeshEvent, ResolverInfo};
@@ -12,7 +11,7 @@ use crate::args::duration_text;
 use crate::failure::Failure;
 use crate::held_notes::HeldNotes;
 use crate::notes::Notes;
-use crate::output::tell;
+use crate::output::{is_interactive, tell};
 use crate::refusals::{RefusalTracker, own_expulsion};
 use crate::session::hint;
 
@@ -45,24 +44,29 @@ pub(crate) async fn watch_quietly(mesh: &Mesh, events: Events, alone_timeout: Op
 
 /// Prints the likely cause if no member is found soon after the join.
 async fn explain_solitude(mesh: &Mesh) -> Infallible {
-    if timeout(EARLY_NOTE, mesh.wait_online()).await.is_err() {
-        let mut resolvers = mesh.status().await.map(|status| status.resolvers).unwrap_or_default();
-        resolvers.retain(|resolver| !is_discovery_disabled(resolver));
-        let names: Vec<_> = resolvers.iter().map(|resolver| resolver.resolver.as_str()).collect();
-        let (names, name) = (names.join(", "), mesh.mesh_name().as_str());
-        if resolvers.is_empty() || resolvers.iter().any(|resolver| resolver.error.is_some()) {
-            // The node waits to be dialed, or the resolver's failure has been printed.
-        } else if resolvers.iter().all(|resolver| resolver.found == Some(0)) {
-            tell(&format!(
-                "note: no other member of {name:?} is known to {names}, so this one is waiting; if one is running, \
-                 check that the mesh name and the kind of credential are the same, or give its --resolver HOST:PORT"
-            ));
-        } else if std::io::stderr().is_terminal() {
-            // A slow join is no cause for output in a script.
-            tell(&format!("note: no member of {name:?} has answered yet; resolvers: {names}"));
-        }
-    }
+    tell_all(solitude_note(mesh).await);
     std::future::pending().await
+}
+
+/// Returns the likely cause if no member is found soon after the join.
+pub(crate) async fn solitude_note(mesh: &Mesh) -> Option<String> {
+    timeout(EARLY_NOTE, mesh.wait_online()).await.err()?;
+    let mut resolvers = mesh.status().await.ok()?.resolvers;
+    resolvers.retain(|resolver| !is_discovery_disabled(resolver));
+    // The node waits to be dialed, or the resolver's failure has been printed.
+    if resolvers.is_empty() || resolvers.iter().any(|resolver| resolver.error.is_some()) {
+        return None;
+    }
+    let names: Vec<_> = resolvers.iter().map(|resolver| resolver.resolver.as_str()).collect();
+    let (names, name) = (names.join(", "), mesh.mesh_name().as_str());
+    if resolvers.iter().all(|resolver| resolver.found == Some(0)) {
+        return Some(format!(
+            "no other member of {name:?} is known to {names}, so this one is waiting; if one is running, check that \
+             the mesh name and the kind of credential are the same, or give its --resolver HOST:PORT"
+        ));
+    }
+    // A slow join is no cause for output in a script.
+    is_interactive().then(|| format!("no member of {name:?} has answered yet; resolvers: {names}"))
 }
 
 async fn watch_with(

@@ -147,6 +147,12 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> String {
         format!("{error}replace the no-break spaces in this line with ordinary ones")
     } else if line.contains('\\') {
         format!("{error}write a Windows path in single quotes, as in 'C:\\Users\\ann'")
+    } else if line.trim_start().starts_with("[service]")
+        && text.lines().any(|line| line.starts_with("service."))
+    {
+        format!(
+            "{error}the file already has lines that begin with `service.`: write the new keys that way too, above any table"
+        )
     } else {
         error.to_string()
     }

@@ -81,7 +81,7 @@ impl Keep {
     }
 
     /// Returns advice if the rule's pattern looks like a limit, as in `--keep 30d`.
-    pub(crate) fn missing_pattern(&self) -> Option<String> {
+    fn missing_pattern(&self) -> Option<String> {
         let text = self.pattern.as_str();
         let name = limit_name(text)?;
         Some(format!(
@@ -89,15 +89,20 @@ impl Keep {
         ))
     }
 
-    /// Returns a warning if the rule probably keeps less than was meant, as with `m` for months.
+    /// Returns [`Self::doubt`] as a warning.
     pub(crate) fn warning(&self) -> Option<String> {
+        self.doubt().map(|doubt| format!("warning: {doubt}"))
+    }
+
+    /// Returns advice if the rule probably keeps less than was meant, as with `m` for months.
+    pub(crate) fn doubt(&self) -> Option<String> {
         if let Some(advice) = self.missing_pattern() {
-            return Some(format!("warning: {advice}"));
+            return Some(advice);
         }
         let age = self.text.split(',').find_map(|limit| limit.trim().strip_prefix("age="))?.trim();
         if age.parse::<u16>().is_ok_and(|number| number < 400) {
             return Some(format!(
-                "warning: --keep {:?} deletes messages after {age} seconds; write age={age}d for days, or age={age}s to \
+                "--keep {:?} deletes messages after {age} seconds; write age={age}d for days, or age={age}s to \
                  confirm",
                 self.text
             ));
@@ -105,7 +110,7 @@ impl Keep {
         let months: u32 =
             age.strip_suffix('m')?.trim().parse().ok().filter(|count| (1..=24).contains(count))?;
         Some(format!(
-            "warning: --keep {:?} deletes messages after {}; write age={}d for months, or age={months}min to confirm",
+            "--keep {:?} deletes messages after {}; write age={}d for months, or age={months}min to confirm",
             self.text,
             age_text(self.limits.age_max()?),
             months * 30

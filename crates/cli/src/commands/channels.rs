@@ -4,15 +4,15 @@ use std::time::{Duration, SystemTime};
 
 use indicatif::DecimalBytes;
 use peerchannel::channel::ChannelInfo;
-use peerchannel::{Channels, Mesh};
+use peerchannel::{Channels, Mesh, MeshName};
 use serde_json::Value;
 
 use super::status::join_briefly;
 use crate::args::{ChannelsArgs, Settings, duration_text, selected_pattern};
 use crate::failure::Failure;
 use crate::json::{ChannelsLine, Line};
-use crate::output::{say, say_unless_closed, tell};
-use crate::printable::printable;
+use crate::output::{is_interactive, say, say_unless_closed, tell};
+use crate::printable::{printable, shell_word};
 use crate::session::{self, Traffic};
 use crate::signals::Stop;
 
@@ -20,6 +20,16 @@ use crate::signals::Stop;
 pub(super) async fn run(args: ChannelsArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let channels = if args.all { Channels::All } else { Channels::Matching(selected_pattern(&args.pattern)) };
     let json = args.look.json;
+    if let (Some(given), Some(configured)) = (args.look.mesh.as_deref(), settings.mesh_of_file())
+        && let Ok(name) = MeshName::new(given)
+        && name.normalized() != configured
+        && is_interactive()
+    {
+        let pattern = shell_word(format!("{}/#", given.trim_end_matches(['/', '#'])));
+        tell(&format!(
+            "note: {given:?} is taken as a mesh; to list only some channels, write --match {pattern}"
+        ));
+    }
     let Some(mesh) = join_briefly(Traffic::Subscribed, args.look, None, settings, &mut stop).await? else {
         return Err(Failure::Interrupted);
     };

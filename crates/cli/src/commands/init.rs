@@ -60,6 +60,9 @@ pub(super) async fn run(mut args: InitArgs, settings: &Settings, mut stop: Stop)
     let owner = shared.mesh.name.take_if(|_| !matches!(credential, Credential::Existing));
     update.add_shared(&shared)?;
     update.check()?;
+    if matches!(credential, Credential::Create(_)) {
+        credential::check_name_is_unused(&mesh, &settings.complete(shared.mesh.clone())).await?;
+    }
 
     let options = MeshOptions { mesh_name: None, outbox: None, ..shared.mesh };
     let name = shared.mesh.mesh_name.unwrap_or_else(|| mesh.to_string());
@@ -125,8 +128,9 @@ fn typed_options(args: &InitArgs, mesh: &MeshName, ticket: Option<&Ticket>) -> R
 
 /// Returns the unit of the service, if one is requested.
 fn unit(args: &InitArgs, config: &Path) -> Result<Option<Unit>, Failure> {
-    if let Some(warning) = args.options.keep.iter().find_map(Keep::missing_pattern) {
-        return Err(Failure::usage(warning));
+    // A saved rule is never overwritten, so a doubtful one is not saved.
+    if let Some(doubt) = args.options.keep.iter().find_map(Keep::doubt) {
+        return Err(Failure::usage(doubt));
     }
     if !args.has_broker() {
         return args.has_service().then(|| Unit::new(vec!["archive".into()], config)).transpose();

@@ -22,6 +22,9 @@ const NAME: &str = "mqtt";
 /// The default endpoint: MQTT's registered port, on loopback.
 pub(super) const ENDPOINT: &str = "127.0.0.1:1883";
 
+/// MQTT's registered ports, without and with TLS.
+const PORTS: [u16; 2] = [1883, 8883];
+
 /// The default of `max_message`. It fits a camera's image, and is half of what other members accept by default.
 const MESSAGE_MAX: usize = 8 << 20;
 
@@ -68,6 +71,11 @@ pub(super) fn prepare(
     stop: &Stop,
 ) -> Result<(), Failure> {
     let complete = settings.complete(options.clone());
+    if let Some(port) = complete.listen.map(|address| address.port()).filter(|port| PORTS.contains(port)) {
+        tell(&format!(
+            "warning: --listen is the mesh's UDP address; MQTT clients connect to --mqtt-listen :{port}"
+        ));
+    }
     if complete.outbox.is_some() {
         return Err(Failure::usage("an MQTT listener does not use --outbox: give --store DIR instead"));
     }

@@ -25,7 +25,7 @@ use self::turns::Turns;
 use crate::args::{Archived, Doubt, PublishArgs, Resolved, Settings, WithoutPayload};
 use crate::failure::Failure;
 use crate::input::{self, InputLine, unread};
-use crate::output::{say, tell};
+use crate::output::{is_interactive, say, tell};
 use crate::signals::Stop;
 use crate::watch::watch_quietly;
 use crate::{payload, session};
@@ -73,6 +73,9 @@ pub(super) async fn run(mut args: PublishArgs, settings: &Settings, mut stop: St
         }
         None => {
             template.check_for_lines()?;
+            if std::io::stdin().is_terminal() && is_interactive() {
+                tell("no message was given, so each line that you type is one; Ctrl-D ends");
+            }
             Source::Lines(input::lines(limit), limit)
         }
     };

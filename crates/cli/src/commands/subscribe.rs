@@ -21,7 +21,7 @@ use self::selection::{Merged, Selection};
 use crate::args::{Settings, SubscribeArgs};
 use crate::failure::Failure;
 use crate::losses::{DRAIN_TIMEOUT, Losses};
-use crate::output::{Closed, Lines, tell, tell_all};
+use crate::output::{Closed, Lines, is_interactive, tell, tell_all};
 use crate::session;
 use crate::signals::Stop;
 use crate::watch::{no_member_text, watch, watch_quietly};
@@ -96,8 +96,10 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
         losses: if args.raw { Losses::unthrottled() } else { Losses::default() },
     };
     // A reader that resumes from a cursor has run before, and usually finds nothing.
-    let explained_start =
-        if printer.checkpoint.is_some() || start == Some(Start::Last(0)) { None } else { start };
+    let explained_start = start.filter(|start| printer.checkpoint.is_none() && empty::is_surprising(*start));
+    if start.is_none() && printer.checkpoint.is_none() && is_interactive() {
+        tell("waiting for new messages; --history N prints earlier ones first");
+    }
     let explain_silence = async {
         if let Some(start) = explained_start
             && !goal.is_catching_up

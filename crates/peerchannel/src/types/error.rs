@@ -527,7 +527,7 @@ pub enum EnrollError {
     /// The inviter did not answer.
     #[error(
         "the inviter does not answer: the ticket is used up, its inviter has stopped waiting, or none of its \
-         addresses can be reached; ask for a new ticket"
+         addresses can be reached, which from another network needs a directory; ask for a new ticket"
     )]
     Unanswered,
     /// The ticket was made at a time that this machine's clock has not reached. It is still unused.

@@ -1,6 +1,7 @@
 //! The full-screen chat's event loop: reads keys, handles mesh events and draws the screen.
 
 use std::io;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use peerchannel::{Channel, Incoming, MemberInfo, MemberStatus, Mesh, Published};
@@ -28,6 +29,7 @@ use crate::printable::printable;
 use crate::refusals::own_expulsion;
 use crate::session::{self, hint};
 use crate::signals::Stop;
+use crate::watch::solitude_note;
 
 /// Capacity of the key event queue. When a large paste fills the queue, the key reader waits, so no input is
 /// lost.
@@ -118,6 +120,8 @@ async fn chat(
     let title = format!(" {}  #{}", mesh.mesh_name(), channel.name().map_or("", |name| name.as_str()));
     let mut view = View { title, ..View::default() };
     view.conversation.add(Entry::Note(HINT.into()));
+    let mut solitude = pin!(solitude_note(mesh));
+    let mut is_starting = true;
     loop {
         terminal.draw(|frame| view.draw(frame))?;
         let committed = async {
@@ -166,6 +170,12 @@ async fn chat(
                 }
             },
             _ = committed => *uncommitted = None,
+            note = &mut solitude, if is_starting => {
+                is_starting = false;
+                if let Some(note) = note {
+                    view.conversation.add(Entry::Note(note));
+                }
+            }
             Some(event) = events.next() => {
                 if let Some(failure) = own_expulsion(mesh, &event) {
                     return Ok(Some(failure));

@@ -126,16 +126,16 @@ impl Guest {
         Some(Self { sender: ticket.facts().inviter, folder })
     }
 
-    /// Returns once the files can no longer arrive.
-    pub(super) async fn watch(&self, mesh: &Mesh) -> Failure {
+    /// Returns once the sender has left, and fails if it never admits this node.
+    pub(super) async fn watch(&self, mesh: &Mesh) -> Result<(), Failure> {
         let mut events = mesh.events();
         let follow = async {
             while let Some(event) = events.next().await {
                 match event {
                     MeshEvent::Refused { reason: Refusal::Ticket(TicketRefusal::UsedUp), .. } => {
-                        return Failure::runtime(
+                        return Err(Failure::runtime(
                             "another receiver has used this command: ask the sender for a new one",
-                        );
+                        ));
                     }
                     MeshEvent::MemberDown { node, reason: MemberLoss::Left, .. } if node == self.sender => {
                         break;
@@ -144,13 +144,11 @@ impl Guest {
                 }
             }
             sleep(FINISH_TIME).await;
-            Failure::runtime(
-                "the sender has stopped: ask for a new command, which resumes the download in this folder",
-            )
+            Ok(())
         };
         tokio::select! {
-            failure = follow => failure,
-            failure = await_sender(mesh) => failure,
+            left = follow => left,
+            failure = await_sender(mesh) => Err(failure),
         }
     }
 

@@ -48,7 +48,7 @@ pub(crate) async fn receive(
     let watching = async {
         match &guest {
             Some(guest) => guest.watch(&mesh).await,
-            None => watch(&mesh, mesh.events(), None).await,
+            None => Err(watch(&mesh, mesh.events(), None).await),
         }
     };
     let ended = tokio::select! {
@@ -64,7 +64,7 @@ pub(crate) async fn receive(
             Some(count) => Err(interrupted(tally.taken, count)),
             None => tally.check(),
         },
-        failure = watching => Err(failure),
+        left = watching => left.and_then(|()| tally.check_without_sender(args.count)),
         // A closed stdout, as after `head`, is a normal end.
         () = lines.closed() => Ok(()),
     };
@@ -105,6 +105,16 @@ impl Tally {
             }
             _ => {}
         }
+    }
+
+    /// Fails unless everything had arrived when the only sender left.
+    fn check_without_sender(&self, count: Option<u64>) -> Result<(), Failure> {
+        if self.taken >= count.unwrap_or(1) && self.missing.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::runtime(
+            "the sender has stopped: ask for a new command, which resumes the download in this folder",
+        ))
     }
 
     fn check(&self) -> Result<(), Failure> {

@@ -24,6 +24,9 @@ use crate::{output, session};
 /// after which offers are repeated.
 const UNANSWERED: Duration = Duration::from_secs(8);
 
+/// The same time on a terminal. A receiver that is already running starts its download well within it.
+const UNANSWERED_ON_TERMINAL: Duration = Duration::from_secs(2);
+
 /// Interval at which `send-file` checks whether any of its timeouts has expired.
 const TICK: Duration = Duration::from_millis(250);
 
@@ -115,10 +118,20 @@ fn check(path: &Path) -> Result<(), Failure> {
     let why = match fs::metadata(path) {
         Ok(metadata) if metadata.is_file() || metadata.is_dir() => return Ok(()),
         Ok(_) => "not a file or folder".to_owned(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound && is_remote_path(path) => {
+            "there is no such file, and `send-file` takes no destination as `scp` does: --invite prints the command \
+             for the other machine"
+                .to_owned()
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => "there is no such file".to_owned(),
         Err(error) => error.to_string(),
     };
     Err(Failure::runtime(format!("{}: {why}", shown(path))))
+}
+
+/// Returns whether a path has the form `HOST:PATH`. One letter before the colon is a Windows drive.
+fn is_remote_path(path: &Path) -> bool {
+    path.to_string_lossy().split_once(':').is_some_and(|(host, _)| host.len() > 1 && !host.contains('/'))
 }
 
 async fn offer_and_wait(
@@ -138,6 +151,7 @@ async fn offer_and_wait(
     let (mut events, mut tick) = (mesh.events(), interval(TICK));
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut first_offer, mut is_hinted, mut last_stall) = (None, to.is_some(), None);
+    let patience = if output::is_interactive() { UNANSWERED_ON_TERMINAL } else { UNANSWERED };
     while deliveries.complete() < count || deliveries.is_busy(Instant::now()) {
         if reading.is_empty()
             && deliveries.has_capacity(Instant::now())
@@ -187,7 +201,7 @@ async fn offer_and_wait(
             Some(event) = events.next() => if let MeshEvent::MemberDown { node, .. } = event {
                 deliveries.note_left(node);
             },
-            now = tick.tick() => if !is_hinted && first_offer.is_some_and(|first| now >= first + UNANSWERED) {
+            now = tick.tick() => if !is_hinted && first_offer.is_some_and(|first| now >= first + patience) {
                 is_hinted = true;
                 if mesh.is_online() && deliveries.is_unanswered() {
                     bars.tell(&unanswered(paths));

@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use peerchannel::security::MemberCredential;
-use peerchannel::{ChannelPattern, MeshName, Ticket};
+use peerchannel::security::{MemberCredential, create_sealed_mesh};
+use peerchannel::{ChannelPattern, Mesh, MeshEvent, MeshName, Role, Ticket};
+use tokio::time::timeout;
 
 use crate::args::{
     CUT_TICKET, InitArgs, MeshOptions, Settings, default_member_file, is_start_of_ticket, mesh_of,
@@ -11,6 +12,7 @@ use crate::args::{
 use crate::credential::{VARIABLE, member_file};
 use crate::failure::Failure;
 use crate::private_file::open_ticket;
+use crate::watch::EARLY_NOTE;
 
 pub(super) enum Credential {
     /// The machine has one already, or the options name one.
@@ -92,6 +94,39 @@ pub(super) fn choose(
         (None, None) if is_start_of_ticket(mesh.as_str()) => Err(Failure::usage(CUT_TICKET)),
         (None, None) => Ok(Credential::Create(path)),
     }
+}
+
+/// Fails if a mesh of this name answers on the LAN, which the user probably means to join.
+pub(super) async fn check_name_is_unused(mesh: &MeshName, options: &MeshOptions) -> Result<(), Failure> {
+    let uses_lan = options.resolver.is_empty() || options.resolver.iter().any(|uri| uri == "lan");
+    if uses_lan && is_on_lan(mesh).await == Some(true) {
+        return Err(Failure::runtime(format!(
+            "a mesh called {:?} is already running on this network, and `init NAME` would create a separate one: to \
+             join it, run `peerchannel init --invite NAME` on one of its machines, and paste the line here; otherwise \
+             choose another name",
+            mesh.as_str()
+        )));
+    }
+    Ok(())
+}
+
+/// Joins with a throwaway credential, which any member of an existing mesh refuses. Returns `None` if that fails.
+async fn is_on_lan(mesh: &MeshName) -> Option<bool> {
+    let credential = create_sealed_mesh(mesh.as_str(), "init", []).ok()?;
+    let probe =
+        Mesh::join(mesh.as_str()).member(credential).role(Role::Transient).resolver("lan").await.ok()?;
+    let mut events = probe.events();
+    let refused = async {
+        while let Some(event) = events.next().await {
+            if matches!(event, MeshEvent::Refused { .. }) {
+                return true;
+            }
+        }
+        false
+    };
+    let is_refused = timeout(EARLY_NOTE, refused).await;
+    probe.leave().await;
+    is_refused.ok()
 }
 
 /// Checks the command line of a machine with a password, certificates or `--open`.

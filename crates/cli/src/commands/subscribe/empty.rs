@@ -7,9 +7,19 @@ use peerchannel::{Channels, Mesh};
 use tokio::time::timeout;
 
 use super::selection::{Selection, Start};
+use crate::output::is_interactive;
 
 /// How long the note may delay the command.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns whether a user expects messages from this start. A script that polls with `--since` often finds none.
+pub(super) fn is_surprising(start: Start) -> bool {
+    match start {
+        Start::Last(count) => count > 0,
+        Start::Latest => true,
+        Start::Since(_) => is_interactive(),
+    }
+}
 
 /// Returns a note for each selection that has nothing to start with.
 pub(super) async fn notes(mesh: &Mesh, selections: &[Selection], start: Start) -> Vec<String> {
@@ -38,6 +48,12 @@ fn note(selection: &Selection, start: Start, channels: &[ChannelInfo]) -> Option
         Some(format!(
             "note: the {selection} has messages but no latest values, which need `publish --keyed KEY`; --history 1 \
              prints the last message"
+        ))
+    } else if let Start::Since(since) = start
+        && matching.iter().all(|info| info.last_published < since)
+    {
+        Some(format!(
+            "note: the {selection} has only messages from before --since; --history 10 prints the last ones"
         ))
     } else {
         None

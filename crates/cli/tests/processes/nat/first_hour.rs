@@ -98,7 +98,9 @@ fn sensors_on_three_machines_have_a_history_after_one_command_on_each() {
     let first = Machine::new(host);
     let mut init = first.start(readme("peerchannel init home"));
     let archive = first.start_unit();
-    for (machine, line) in [&kitchen, &garage].into_iter().zip(printed(&init, 2)) {
+    let lines = printed(&init, 2);
+    kitchen.run("peerchannel init home").expect(1, &["already running on this network"]);
+    for (machine, line) in [&kitchen, &garage].into_iter().zip(lines) {
         machine.run(&line).expect(0, &["joined the mesh \"home\""]);
     }
     assert_succeeds(&mut init);
@@ -174,6 +176,7 @@ fn init_can_be_repeated_and_never_switches_to_another_mesh() {
     let machine = Machine::new(lab.host(Access::Home).unwrap());
     machine.home.secret("pass", PASSWORD);
     machine.run("env PEERCHANNEL_PASSWORD_FILE=pass peerchannel init home").expect(2, &["does not save"]);
+    machine.run("peerchannel init home --keep '#,age=1m'").expect(2, &["write age=30d"]);
     machine.configure("[service] # mine\nlisten = ':4000'");
     machine.run("peerchannel init home --seal 'x/#'").expect(0, &["created the mesh"]);
     machine.run("peerchannel init home --seal 'x/#'").expect(0, &[]);
@@ -237,7 +240,8 @@ fn printed_command_admits_one_receiver_which_may_run_it_again() {
     stranger.run(&line).expect(1, &["another receiver has used this command"]);
     let start: String = line.chars().take(120).collect();
     stranger.run(&start).expect(2, &["the start of a ticket"]);
-    friend.run(&format!("env PEERCHANNEL_PASSWORD=unrelated {line}")).expect(0, &[]);
+    let without_count = line.replace("--count 1 ", "");
+    friend.run(&format!("env PEERCHANNEL_PASSWORD=unrelated {without_count}")).expect(0, &[]);
     assert_succeeds(&mut sending);
 }
 

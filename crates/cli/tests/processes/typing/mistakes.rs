@@ -35,7 +35,7 @@ fn empty_history_is_explained() {
         enter(&place, &format!("pub -c {channel} 19")).expect(0, &[]);
     }
     let nearest = "the nearest channel that has some is \"sensors/hall\"";
-    start(&place, "sub -c sensor/hal --since 1h").wait_stderr(nearest, ONLINE);
+    start(&place, "sub -c sensor/hal --history 5").wait_stderr(nearest, ONLINE);
     start(&place, "sub -c chat --latest").wait_stderr("has messages but no latest values", ONLINE);
 }
 
@@ -105,6 +105,15 @@ fn errors_about_the_configuration_name_the_file_and_stay_short() {
         ran.expect(2, &["bytes omitted"]);
         assert!(ran.stderr.len() < 3000, "{}", ran.stderr.len());
     }
+}
+
+#[test]
+fn options_and_operands_that_mean_something_else_are_named() {
+    let place = Place::open();
+    let _ann = configure(&place, "m");
+    enter(&place, "send-file --invite pi@garage:/tmp").expect(1, &["no destination as `scp` does"]);
+    write_default_file(&place, "service.store = 'a'\n[service]\nkeep = 'b'");
+    enter(&place, "members").expect(2, &["already has lines that begin with `service.`"]);
 }
 
 #[cfg(unix)]
