@@ -66,7 +66,7 @@ pub(crate) async fn solitude_note(mesh: &Mesh) -> Option<String> {
         ));
     }
     // A slow join is no cause for output in a script.
-    is_interactive().then(|| format!("no member of {name:?} has answered yet; resolvers: {names}"))
+    is_interactive().then(|| format!("no member of {name:?} has answered yet: is one running, such as `peerchannel archive`? Resolvers: {names}"))
 }
 
 async fn watch_with(

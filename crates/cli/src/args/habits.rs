@@ -99,7 +99,11 @@ pub(super) fn advice(words: &[String], error: &clap::Error) -> Option<String> {
         }
         ErrorKind::UnknownArgument => {
             let argument = context(ContextKind::InvalidArg)?;
-            look_up(&OPTIONS, &argument).or_else(|| from_nats(command, rest).filter(|_| !has_channel))
+            if argument.starts_with('-') {
+                look_up(&OPTIONS, &argument).or_else(|| from_nats(command, rest).filter(|_| !has_channel))
+            } else {
+                from_nats(command, rest).filter(|_| !has_channel).or_else(|| surplus_operand(command, rest))
+            }
         }
         ErrorKind::InvalidValue if command == "pub" && has(&["-r"]) && value_of(rest, &["-r"]).is_none() => {
             Some(RETAIN.to_owned())
@@ -107,6 +111,21 @@ pub(super) fn advice(words: &[String], error: &clap::Error) -> Option<String> {
         ErrorKind::MissingRequiredArgument if !has_channel => from_nats(command, rest),
         _ => None,
     }
+}
+
+/// Returns the usual reason for one operand too many.
+fn surplus_operand(command: &str, words: &[String]) -> Option<String> {
+    let advice = match command {
+        "init" if words.iter().any(|word| word == "--invite") => "give --invite before each machine's name",
+        "init" => "a mesh has one name, such as my-home; quote one that has spaces",
+        "pub" | "request" => "put a message of several words in quotes",
+        "sub" | "consume" => {
+            "give -c before each channel, and quote a pattern so that the shell leaves it alone"
+        }
+        "receive-files" => "--dir DIR names the folder for the files",
+        _ => return None,
+    };
+    Some(advice.to_owned())
 }
 
 fn look_up(table: &[(&[&str], &str)], word: &str) -> Option<String> {
@@ -218,6 +237,10 @@ mod tests {
             ("pub -c a hello -r", "--keyed"),
             ("sub -c a --server=nats://h", "--resolver"),
             ("pub -h broker -c a hello", "-h prints the help"),
+            ("pub -c a hello there world", "in quotes"),
+            ("init home --invite kitchen garage", "--invite before each"),
+            ("init my home", "one name"),
+            ("receive-files --dir . m Downloads", "--dir DIR"),
         ] {
             assert!(advice_for(line).is_some_and(|advice| advice.contains(part)), "{line}");
         }

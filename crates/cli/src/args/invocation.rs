@@ -4,19 +4,27 @@ use std::ffi::OsString;
 
 use clap::error::ErrorKind;
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
+use peerchannel::Ticket;
 
 use super::operands::{Placement, channel_hint};
-use super::{Cli, Command, MqttOptions, habits};
-use crate::output::tell;
+use super::{Cli, Command, MqttOptions, habits, is_start_of_ticket, since};
+use crate::output::{is_interactive, tell, tell_all};
 use crate::printable::abridged;
 
 impl Cli {
     /// Parses the process's arguments. Prints the help or an error and exits, if they ask for that.
     pub(crate) fn from_process() -> Self {
         let words: Vec<OsString> = std::env::args_os().collect();
-        Self::from_words(&words).unwrap_or_else(|error| {
-            let texts: Vec<String> =
-                words.iter().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
+        let texts: Vec<String> =
+            words.iter().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
+        let cli = Self::from_words(&words).unwrap_or_else(|error| {
+            // The parser's message would repeat a part of the secret.
+            if error.kind() == ErrorKind::UnknownArgument
+                && texts.iter().any(|word| is_start_of_ticket(word) && word.parse::<Ticket>().is_err())
+            {
+                tell("error: the ticket is in several pieces: remove the spaces and line breaks in it");
+                std::process::exit(2);
+            }
             if error.kind() == ErrorKind::MissingRequiredArgument
                 && let Some(hint) = texts.iter().find_map(|word| channel_hint(word))
             {
@@ -33,7 +41,11 @@ impl Cli {
                 None => error.exit(),
             }
             std::process::exit(2)
-        })
+        });
+        if is_interactive() {
+            tell_all(since::unit_note(&texts));
+        }
+        cli
     }
 
     pub(super) fn from_words(words: &[OsString]) -> Result<Self, clap::Error> {

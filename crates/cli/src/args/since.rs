@@ -24,6 +24,13 @@ pub(crate) fn parse_due(text: &str) -> Result<SystemTime, String> {
     time.ok_or_else(|| EXPECTED.replace("an age", "a delay"))
 }
 
+/// Returns a note if the command line has `--since` with a number that may have been meant as days.
+pub(super) fn unit_note(words: &[String]) -> Option<String> {
+    let pair = words.windows(2).find(|pair| pair[0] == "--since")?;
+    let number = pair[1].parse::<u16>().ok().filter(|number| (1..400).contains(number))?;
+    Some(format!("note: --since {number} means {number} seconds; write {number}d for days"))
+}
+
 fn resolve(text: &str, now: SystemTime) -> Result<SystemTime, String> {
     if let Ok(age) = parse_age(text) {
         return Ok(now.checked_sub(age).unwrap_or(UNIX_EPOCH).max(UNIX_EPOCH));
@@ -69,6 +76,13 @@ mod tests {
         check("2027-01-15 07:59:59", NOW_MS - 1000);
         check("2027-01-15T07:59:59.250Z", NOW_MS - 750);
         check("2027-01-15T09:00:00+01:00", NOW_MS);
+    }
+
+    #[test]
+    fn small_number_without_a_unit_gets_a_note() {
+        let note = |value: &str| unit_note(&["--since".to_owned(), value.to_owned()]);
+        assert!(note("30").is_some_and(|note| note.contains("write 30d")));
+        assert_eq!((note("30s"), note("3600")), (None, None));
     }
 
     #[test]

@@ -73,7 +73,7 @@ pub(super) fn prepare(
     let complete = settings.complete(options.clone());
     if let Some(port) = complete.listen.map(|address| address.port()).filter(|port| PORTS.contains(port)) {
         tell(&format!(
-            "warning: --listen is the mesh's UDP address; MQTT clients connect to --mqtt-listen :{port}"
+            "warning: --listen is the mesh's UDP address; for MQTT clients on other machines, give --mqtt-listen :{port} with --mqtt-password-file FILE or --mqtt-allow-anonymous"
         ));
     }
     if complete.outbox.is_some() {

@@ -102,6 +102,11 @@ async fn await_sender(mesh: &Mesh) -> Failure {
     Failure::runtime(format!("the sender does not answer: {CAUSES}"))
 }
 
+/// Returns whether a ticket is from `send-file --invite`.
+pub(crate) fn is_file_ticket(ticket: &Ticket) -> bool {
+    ticket.facts().mesh.as_str().starts_with(MESH_PREFIX) && ticket.grant().is_some()
+}
+
 /// The receiver's side of a temporary mesh.
 pub(super) struct Guest {
     sender: NodeId,
@@ -112,10 +117,7 @@ pub(super) struct Guest {
 impl Guest {
     /// Returns `None` unless `mesh` is a ticket from `send-file --invite`. Otherwise amends `options` for it.
     pub(super) fn of(mesh: Option<&str>, options: &mut MeshOptions) -> Option<Self> {
-        let ticket: Ticket = mesh?.parse().ok()?;
-        if !ticket.facts().mesh.as_str().starts_with(MESH_PREFIX) || ticket.grant().is_none() {
-            return None;
-        }
+        let ticket = mesh?.parse().ok().filter(is_file_ticket)?;
         let id = blake3::hash(ticket.to_string().as_bytes()).to_hex();
         let folder = state_folder().map(|state| state.join("tickets").join(&id[..16]));
         let folder = folder.filter(|folder| fs::create_dir_all(folder).is_ok());

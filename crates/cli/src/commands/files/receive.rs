@@ -32,6 +32,10 @@ pub(crate) async fn receive(
             if args.dir.exists() { "not a folder".to_owned() } else { format!("cannot create it: {error}") };
         Failure::runtime(format!("--dir {}: {why}", args.dir.display()))
     })?;
+    #[cfg(unix)]
+    rustix::fs::access(&args.dir, rustix::fs::Access::WRITE_OK).map_err(|error| {
+        Failure::runtime(format!("--dir {}: cannot write there: {error}", args.dir.display()))
+    })?;
     let guest = Guest::of(args.mesh.as_deref(), &mut args.options);
     let settings = if guest.is_some() { &settings.without_mesh() } else { settings };
     let Some(mesh) = session::join(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {

@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use crate::args::{
     CUT_TICKET, InitArgs, MeshOptions, Settings, default_member_file, is_start_of_ticket, mesh_of,
 };
+use crate::commands::files::is_file_ticket;
 use crate::credential::{VARIABLE, member_file};
 use crate::failure::Failure;
 use crate::private_file::open_ticket;
@@ -38,6 +39,11 @@ pub(super) fn ticket(args: &InitArgs) -> Result<Option<Ticket>, Failure> {
             "--ticket-file is for the mesh {:?}: omit the name",
             mesh.as_str()
         )));
+    }
+    if is_file_ticket(&ticket) {
+        return Err(Failure::usage(
+            "this ticket is for files: run the whole line, which begins with `peerchannel receive-files`",
+        ));
     }
     if ticket.grant().is_some() {
         return Err(Failure::usage(

@@ -240,6 +240,9 @@ fn printed_command_admits_one_receiver_which_may_run_it_again() {
     stranger.run(&line).expect(1, &["another receiver has used this command"]);
     let start: String = line.chars().take(120).collect();
     stranger.run(&start).expect(2, &["the start of a ticket"]);
+    stranger.run(&line.replace(&start, &format!("{start} "))).expect(2, &["in several pieces"]);
+    let ticket = line.rsplit(' ').next().unwrap();
+    stranger.run(&format!("peerchannel init {ticket}")).expect(2, &["this ticket is for files"]);
     let without_count = line.replace("--count 1 ", "");
     friend.run(&format!("env PEERCHANNEL_PASSWORD=unrelated {without_count}")).expect(0, &[]);
     assert_succeeds(&mut sending);
