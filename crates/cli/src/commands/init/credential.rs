@@ -42,7 +42,7 @@ pub(super) fn ticket(args: &InitArgs) -> Result<Option<Ticket>, Failure> {
     }
     if is_file_ticket(&ticket) {
         return Err(Failure::usage(
-            "this ticket is for files: run the whole line, which begins with `peerchannel receive-files`",
+            "this ticket is for files: run the whole line, which has `receive-files` in it",
         ));
     }
     if ticket.grant().is_some() {

@@ -37,7 +37,7 @@ pub(super) async fn ask(args: &mut InitArgs, settings: &Settings, stop: &mut Sto
         }
         match format!("#,age={age}").parse::<Keep>() {
             Ok(rule) if rule.doubt().is_some() => {
-                tell("give the unit: min for minutes, h for hours or d for days")
+                tell("give the unit: min for minutes, h for hours or d for days");
             }
             Ok(rule) => args.options.keep.push(rule),
             Err(why) => tell(&why),
