@@ -1,7 +1,7 @@
 //! The `js` command, which builds, embeds, lints, tests and benchmarks the npm package in `crates/js`.
 //!
 //! The *fresh* build is in `crates/js/dist`. The *embedded* one is committed in `crates/cli/web`, so that
-//! building the `peerchannel` command needs no wasm toolchain.
+//! building the `peerchannel` command or packing the package needs no wasm toolchain.
 
 mod notices;
 
@@ -16,6 +16,8 @@ use crate::root;
 const FOLDER: &str = "crates/js";
 const BINDGEN: &str = "crates/js/bindgen/Cargo.toml";
 const EMBEDDED: &str = "crates/cli/web";
+/// The files of the embedded build that only the npm package needs.
+const PREBUILT: &str = "crates/js/prebuilt.json.gz";
 
 /// Runs `cargo xtask js ARGS`.
 pub(crate) fn run(args: &[&str]) -> Result<(), String> {
@@ -111,8 +113,9 @@ fn compile(target_dir: &Path) -> Result<String, String> {
 }
 
 fn embed() -> Result<(), String> {
-    let others = format!(":!{EMBEDDED}");
-    if !output(&mut process::git(&["status", "--porcelain", "--", ".", &others]))?.is_empty() {
+    let mut status = process::git(&["status", "--porcelain", "--", "."]);
+    status.args([EMBEDDED, PREBUILT].map(|path| format!(":!{path}")));
+    if !output(&mut status)?.is_empty() {
         return Err("js embed: commit your changes first, because the build records its commit".to_owned());
     }
     process::run(&mut build()?.script("embed"))?;

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import { cpSync, mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after } from "node:test";
@@ -32,6 +32,16 @@ async function run(program, ...args) {
   return (await ran.catch((error) => assert.fail(`${error.message}${error.stdout}`))).stdout;
 }
 
+/** Copies the files that packing needs, as a fresh clone has them, and returns the package's folder. */
+function cleanCheckout() {
+  const checkout = join(project, "checkout");
+  const inPackage = ["package.json", "prebuilt.json.gz", "scripts"].map((it) => `crates/js/${it}`);
+  for (const name of [...inPackage, "crates/cli/web", "LICENSE-APACHE", "LICENSE-MIT"]) {
+    cpSync(join(h.PACKAGE, "../..", name), join(checkout, name), { recursive: true });
+  }
+  return join(checkout, "crates/js");
+}
+
 let installed;
 
 /** Installs the tarball once. Its dependency is packed from this checkout, so no registry is needed. */
@@ -39,7 +49,8 @@ function install() {
   return (installed ??= (async () => {
     write("package.json", '{ "type": "module", "private": true }');
     const npm = (...args) => run("npm", "--offline", "--no-update-notifier", ...args);
-    await npm("pack", "--ignore-scripts", h.PACKAGE, join(h.PACKAGE, "node_modules/ws"));
+    await npm("pack", h.IS_FRESH ? h.PACKAGE : cleanCheckout());
+    await npm("pack", "--ignore-scripts", join(h.PACKAGE, "node_modules/ws"));
     const tarballs = readdirSync(project).filter((name) => name.endsWith(".tgz"));
     await npm("install", "--no-audit", "--no-fund", ...tarballs);
   })());
@@ -70,40 +81,32 @@ h.test("the build has no path of the machine that made it", () => {
   }
 });
 
-h.test(
-  "the examples of the manual pass tsc --strict",
-  async () => {
-    await install();
-    const given = `declare const mesh: import("peerchannel").Mesh, password: string, ticket: string;`;
-    const misuse = `// @ts-expect-error\nmesh.channel("c").subscribe({ last: 1 });`;
-    const files = [...examples("ts"), misuse].map((code, index) =>
-      write(`example${index}.ts`, code),
-    );
-    assert.ok(files.length > 5);
-    await run(
-      ...[
-        process.execPath,
-        join(h.PACKAGE, "node_modules/typescript/bin/tsc"),
-        "--strict",
-        "--noEmit",
-      ],
-      ...["--module", "nodenext", "--target", "es2022", "--lib", "es2022", "--types", "node"],
-      ...[
-        "--typeRoots",
-        join(h.PACKAGE, "node_modules/@types"),
-        write("given.d.ts", given),
-        ...files,
-      ],
-    );
-  },
-  h.NEEDS_FRESH,
-);
+h.test("the examples of the manual pass tsc --strict", async () => {
+  await install();
+  const given = `declare const mesh: import("peerchannel").Mesh, password: string, ticket: string;`;
+  const misuse = `// @ts-expect-error\nmesh.channel("c").subscribe({ last: 1 });`;
+  const files = [...examples("ts"), misuse].map((code, index) => write(`example${index}.ts`, code));
+  assert.ok(files.length > 5);
+  await run(
+    ...[
+      process.execPath,
+      join(h.PACKAGE, "node_modules/typescript/bin/tsc"),
+      "--strict",
+      "--noEmit",
+    ],
+    ...["--module", "nodenext", "--target", "es2022", "--lib", "es2022", "--types", "node"],
+    ...[
+      "--typeRoots",
+      join(h.PACKAGE, "node_modules/@types"),
+      write("given.d.ts", given),
+      ...files,
+    ],
+  );
+});
 
-h.test(
-  "a Node.js program joins, keeps its key and its cursor, and exits",
-  async (t) => {
-    const [native] = await Promise.all([h.startMember(t), install()]);
-    const program = `
+h.test("a Node.js program joins, keeps its key and its cursor, and exits", async (t) => {
+  const [native] = await Promise.all([h.startMember(t), install()]);
+  const program = `
       import { join } from "peerchannel";
       const [resolver, saved] = process.argv.slice(2);
       const storage = new Map(JSON.parse(saved));
@@ -115,40 +118,34 @@ h.test(
       await mesh.leave({ timeout: 60_000 });
       console.log(JSON.stringify([...storage]));
     `;
-    const start = (saved) => run(process.execPath, write("program.js", program), native.url, saved);
-    await native.publish("log", ["a", "b"]);
-    const saved = await start("[]");
-    await native.publish("log", ["c"]);
-    await start(saved);
-    const { from } = await native.event({ event: "message", payload: "read a,b" });
-    await native.event({ event: "message", payload: "read c", from });
-  },
-  h.NEEDS_FRESH,
-);
+  const start = (saved) => run(process.execPath, write("program.js", program), native.url, saved);
+  await native.publish("log", ["a", "b"]);
+  const saved = await start("[]");
+  await native.publish("log", ["c"]);
+  await start(saved);
+  const { from } = await native.event({ event: "message", payload: "read a,b" });
+  await native.event({ event: "message", payload: "read c", from });
+});
 
 for (const mode of ["dev", "build"]) {
-  h.test(
-    `a Vite project works without configuration, in ${mode}`,
-    async (t) => {
-      const [native, vite] = await Promise.all([h.startMember(t), import("vite"), install()]);
-      write("index.html", '<script type="module" src="/main.js"></script>');
-      write(
-        "main.js",
-        `import { join } from "peerchannel";
+  h.test(`a Vite project works without configuration, in ${mode}`, async (t) => {
+    const [native, vite] = await Promise.all([h.startMember(t), import("vite"), install()]);
+    write("index.html", '<script type="module" src="/main.js"></script>');
+    write(
+      "main.js",
+      `import { join } from "peerchannel";
          const mesh = await join("kitchen", { open: true, resolver: "${native.url}" });
          await mesh.channel("chat").publish("from ${mode}");`,
-      );
-      const address = { host: "127.0.0.1", port: await h.freePort("127.0.0.1") };
-      const config = { root: project, logLevel: "warn", server: address, preview: address };
-      if (mode === "build") await vite.build(config);
-      const server = await (mode === "dev"
-        ? (await vite.createServer(config)).listen()
-        : vite.preview(config));
-      t.after(() => server.close());
-      const page = await h.openTab(await h.newProfile(t, browser), server.resolvedUrls.local[0]);
-      await native.event({ event: "message", payload: `from ${mode}` });
-      assert.deepEqual(page.problems, []);
-    },
-    h.NEEDS_FRESH,
-  );
+    );
+    const address = { host: "127.0.0.1", port: await h.freePort("127.0.0.1") };
+    const config = { root: project, logLevel: "warn", server: address, preview: address };
+    if (mode === "build") await vite.build(config);
+    const server = await (mode === "dev"
+      ? (await vite.createServer(config)).listen()
+      : vite.preview(config));
+    t.after(() => server.close());
+    const page = await h.openTab(await h.newProfile(t, browser), server.resolvedUrls.local[0]);
+    await native.event({ event: "message", payload: `from ${mode}` });
+    assert.deepEqual(page.problems, []);
+  });
 }

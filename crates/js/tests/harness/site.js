@@ -12,8 +12,7 @@ export const PACKAGE = join(import.meta.dirname, "../..");
 const BUILD = process.env.PEERCHANNEL_JS_BUILD ?? "embedded";
 assert.ok(["fresh", "embedded"].includes(BUILD), "PEERCHANNEL_JS_BUILD must be fresh or embedded");
 
-/** A reason for `test` to skip. */
-export const NEEDS_FRESH = BUILD !== "fresh" && "needs `cargo xtask js test --fresh`";
+export const IS_FRESH = BUILD === "fresh";
 
 const TYPES = {
   ".css": "text/css",
@@ -26,13 +25,13 @@ const TEST_PAGE = '<!doctype html><link rel="icon" href="data:,"><title>test</ti
 
 /** Returns a file of the build under test. */
 export function builtFile(name) {
-  if (BUILD === "fresh") return readFileSync(join(PACKAGE, "dist/site", name));
+  if (IS_FRESH) return readFileSync(join(PACKAGE, "dist/site", name));
   return gunzipSync(readFileSync(join(PACKAGE, "../cli/web", `${name}.gz`)));
 }
 
 /** Returns the options that make `peerchannel web` serve the build under test. */
 export function pageDirOptions() {
-  return BUILD === "fresh" ? ["--page-dir", join(PACKAGE, "dist/site")] : [];
+  return IS_FRESH ? ["--page-dir", join(PACKAGE, "dist/site")] : [];
 }
 
 /**
