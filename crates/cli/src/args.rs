@@ -30,6 +30,7 @@ mod operands;
 mod origins;
 mod paths;
 mod permissions;
+mod probe;
 mod requests;
 pub(crate) mod service;
 mod since;
@@ -72,6 +73,7 @@ pub(crate) use origins::Origins;
 pub(crate) use permissions::{
     CreateArgs, EnrollArgs, ExpelArgs, ReinstateArgs, RenewArgs, RightsArgs, SetRightsArgs,
 };
+pub(crate) use probe::ProbeArgs;
 pub(crate) use requests::{ReplyArgs, RequestArgs};
 pub(crate) use since::{parse_due, parse_since};
 pub(crate) use store::{Archived, Keep};
@@ -201,6 +203,8 @@ pub(crate) enum Command {
     Config(ConfigCommand),
     /// Diagnose this machine and a mesh, and suggest fixes
     Doctor(DoctorArgs),
+    /// Ask a running command whether it is ready, as a health check
+    Probe(ProbeArgs),
     /// Print a shell completion script
     #[command(after_help = COMPLETIONS_HELP)]
     Completions {
@@ -275,6 +279,7 @@ impl Command {
             | Self::Key(_)
             | Self::Cert(_)
             | Self::Config(ConfigCommand::Default)
+            | Self::Probe(_)
             | Self::Completions { .. }
             | Self::Man { .. } => None,
         }

@@ -20,6 +20,7 @@ mod manual;
 mod mqtt;
 mod node;
 mod permissions;
+mod probe;
 mod publish;
 mod renew;
 mod reply;
@@ -92,6 +93,7 @@ pub(crate) async fn run(command: Command, settings: &Settings) -> Result<(), Fai
         Command::Cert(command) => cert::run(&command),
         Command::Config(command) => config::run(command, settings),
         Command::Doctor(args) => doctor::run(args, settings, stop).await,
+        Command::Probe(args) => probe::run(&args, settings, stop).await,
         Command::Completions { shell } => manual::completions(shell),
         Command::Man { dir } => manual::man(&dir),
     }

@@ -13,6 +13,7 @@ mod credential;
 mod failure;
 mod group_action;
 mod group_options;
+mod health;
 mod held_notes;
 mod http;
 mod input;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::future::ready;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,6 +17,7 @@ use tokio::time::timeout;
 
 use crate::args::Settings;
 use crate::failure::Failure;
+use crate::health::{self, LIVENESS_PATH, READINESS_PATH};
 use crate::http::{Response, serve_once};
 use crate::output::tell;
 
@@ -66,7 +66,7 @@ fn serve(address: SocketAddr) -> Result<(), Failure> {
                     tokio::spawn(async move {
                         let _ = timeout(
                             REQUEST_TIMEOUT,
-                            serve_once(stream, |request| ready(answer(&request, &registry))),
+                            serve_once(stream, |request| answer(request, &registry)),
                         )
                         .await;
                         drop(permit);
@@ -83,11 +83,20 @@ fn serve(address: SocketAddr) -> Result<(), Failure> {
     Ok(())
 }
 
-fn answer(request: &Request<Incoming>, registry: &Registry) -> Response {
-    let is_found =
-        matches!(*request.method(), Method::GET | Method::HEAD) && request.uri().path() == "/metrics";
-    let mut response = Response::new(if is_found { registry.text().into() } else { "GET /metrics\n".into() });
-    *response.status_mut() = if is_found { StatusCode::OK } else { StatusCode::NOT_FOUND };
+async fn answer(request: Request<Incoming>, registry: &Registry) -> Response {
+    let verdict = |health: Result<(), &str>| match health {
+        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
+        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
+    };
+    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+    let (status, text) = match request.uri().path() {
+        "/metrics" if is_read => (StatusCode::OK, registry.text()),
+        LIVENESS_PATH if is_read => verdict(health::liveness().await),
+        READINESS_PATH if is_read => verdict(health::readiness().await),
+        _ => (StatusCode::NOT_FOUND, "GET /metrics\n".to_owned()),
+    };
+    let mut response = Response::new(text.into());
+    *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(TEXT));
     response
 }

@@ -22,7 +22,7 @@ use crate::failure::{Failure, with_causes};
 use crate::output::{tell, tell_all};
 use crate::password_file::PasswordFile;
 use crate::signals::Stop;
-use crate::{metrics, private_file};
+use crate::{health, metrics, private_file};
 
 /// Delay before a slow join prints a progress note. The usual cause is password key derivation, which takes
 /// half a second in a release build and many times that in a debug build.
@@ -216,6 +216,9 @@ async fn join_with(
         () = stop.requested() => return Ok(None),
         () = slow => return Ok(None),
     };
+    if settings.general.metrics.is_some() {
+        health::observe(&mesh);
+    }
     if let Some(file) = password_file {
         // Ends with the mesh, or with the process.
         tokio::spawn(file.follow(mesh.clone()));

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::failure::INTERRUPTED;
+use crate::health;
 use crate::output::tell;
 
 /// How long the exit after a second signal waits for the futures in [`Stop::dropping_at_exit`] to be dropped.
@@ -32,6 +33,7 @@ impl Stop {
         let mut signals = Signals::new(stop.survives_reload.clone())?;
         tokio::spawn(async move {
             signals.next().await;
+            health::set_stopping();
             sender.send_replace(true);
             signals.next().await;
             is_exiting.send_replace(true);

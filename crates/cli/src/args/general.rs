@@ -31,7 +31,7 @@ pub(crate) struct General {
     /// warn,peerchannel_mesh=debug
     #[arg(long, value_name = "FILTER", global = true, help_heading = GENERAL)]
     pub(crate) log: Option<String>,
-    /// Serve Prometheus metrics at http://ADDR:PORT/metrics; PORT alone is on 127.0.0.1, :PORT everywhere
+    /// Serve Prometheus metrics at http://ADDR:PORT/metrics, and /livez and /readyz; PORT alone is on 127.0.0.1, :PORT everywhere
     #[arg(long, value_name = "[ADDR:]PORT", global = true, help_heading = GENERAL, value_parser = parse_metrics_address)]
     pub(crate) metrics: Option<SocketAddr>,
 }

@@ -46,6 +46,12 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
+    /// Returns the address at which this machine's service serves its metrics.
+    pub(crate) fn service_metrics(&self) -> Option<SocketAddr> {
+        let given = self.flags.metrics.or(self.variables.general.metrics);
+        given.or(self.service.general.metrics).or(self.file.general.metrics)
+    }
+
     /// Fills a command's unset options from the environment variables and the configuration file.
     pub(crate) fn complete(&self, options: MeshOptions) -> MeshOptions {
         options.over(self.variables.mesh.clone().over(self.file.mesh.clone()))
@@ -135,7 +141,8 @@ pub(crate) fn load(cli: &Cli) -> Result<Settings, Failure> {
     let variables = from_variables(|name| std::env::var_os(name))?;
     // A command that joins no mesh must work whatever the default file holds.
     let mesh = cli.command.mesh();
-    let config_file = match ConfigFile::choose(&cli.global, mesh.and(default_path()))? {
+    let uses_default_file = mesh.is_some() || matches!(cli.command, Command::Probe(_));
+    let config_file = match ConfigFile::choose(&cli.global, default_path().filter(|_| uses_default_file))? {
         ConfigFile::Named(path) if matches!(cli.command, Command::Init(_)) && !path.exists() => {
             ConfigFile::Missing(path)
         }

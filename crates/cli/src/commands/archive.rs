@@ -2,6 +2,7 @@
 
 use crate::args::{ArchiveArgs, Keep, Settings};
 use crate::failure::Failure;
+use crate::health;
 use crate::output::say;
 use crate::printable::printable;
 use crate::session;
@@ -29,6 +30,7 @@ pub(super) async fn run(args: ArchiveArgs, settings: &Settings, mut stop: Stop) 
     ))?;
     // A supervisor may read only the first line.
     let _ = say(&Keep::describe_all(&options.keep).join("\n"));
+    health::set_ready();
     let result = tokio::select! {
         () = stop.requested() => Ok(()),
         failure = watch_as_first(&mesh, events) => Err(failure),

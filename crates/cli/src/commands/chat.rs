@@ -21,6 +21,7 @@ use peerchannel::Channels;
 
 use crate::args::{ChatArgs, Settings};
 use crate::failure::Failure;
+use crate::health;
 use crate::session;
 use crate::signals::Stop;
 
@@ -38,6 +39,7 @@ pub(super) async fn run(args: ChatArgs, settings: &Settings, mut stop: Stop) -> 
     };
     session::require(&mesh, |rights| rights.check_read(&Channels::One(channel.normalized()))).await?;
     let channel = mesh.channel(channel.as_str());
+    health::set_ready();
     if full_screen {
         screen::run(&mesh, &channel, stop).await
     } else {

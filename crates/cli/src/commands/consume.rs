@@ -20,6 +20,7 @@ use crate::args::tuning::Tuned;
 use crate::args::{ConsumeArgs, Settings, selected_pattern};
 use crate::failure::Failure;
 use crate::group_options::GroupOptions;
+use crate::health;
 use crate::json::GroupLine;
 use crate::losses::Losses;
 use crate::output::{Lines, tell};
@@ -87,6 +88,7 @@ pub(super) async fn run(args: ConsumeArgs, settings: &Settings, mut stop: Stop) 
         }
     };
     tell(&format!("working in group {:?} as node {}", group.name, mesh.node_id()));
+    health::set_ready();
     let (lines, written) = Lines::stdout();
     let runner = Runner {
         command: ShellCommand::new(args.command, args.timeout, mesh.mesh_name(), settings, &args.options),

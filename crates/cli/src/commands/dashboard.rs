@@ -8,6 +8,7 @@ use peerchannel_dashboard::Dashboard;
 
 use crate::args::{DashboardArgs, MeshOptions, PageArgs, Settings};
 use crate::failure::Failure;
+use crate::health;
 use crate::output::{say, tell};
 use crate::session;
 use crate::signals::Stop;
@@ -31,6 +32,7 @@ pub(super) async fn run(args: DashboardArgs, settings: &Settings, mut stop: Stop
         return Ok(());
     };
     session::require(&mesh, |rights| rights.check(Right::Diagnostics)).await?;
+    health::set_ready();
     let events = mesh.events();
     let result = tokio::select! {
         () = stop.requested() => Ok(()),

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use crate::args::tuning::{self, Tuned};
 use crate::args::{MeshOptions, MqttArgs, MqttPlan, Settings};
 use crate::failure::{Failure, with_causes};
+use crate::health;
 use crate::json::MqttLine;
 use crate::output::{say, tell};
 use crate::session;
@@ -45,6 +46,7 @@ pub(super) async fn run(args: MqttArgs, settings: &Settings, mut stop: Stop) -> 
     let events = mesh.events();
     session::await_rights(&mesh, |rights| session::has_role(rights, MemberRole::Mqtt)).await;
     let Some(broker) = start(&mesh, plan.options, &mut stop).await? else { return Ok(()) };
+    health::set_ready();
     let mut result = tokio::select! {
         () = stop.requested() => Ok(()),
         failure = watch_as_first(&mesh, events) => Err(failure),

@@ -38,6 +38,7 @@ use self::workers::Workers;
 use super::mqtt;
 use crate::args::{NodeArgs, Settings};
 use crate::failure::Failure;
+use crate::health;
 use crate::input::{self, InputLine};
 use crate::job_result::JobResult;
 use crate::json::{Line, MqttLine, direct_error_word};
@@ -105,6 +106,7 @@ pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> 
         let Some(broker) = mqtt::start(&node.mesh, options, &mut stop).await? else { return Ok(()) };
         node.broker = Some(broker);
     }
+    health::set_ready();
     let work = async {
         node.work().await?;
         if args.lossless { node.drain().await } else { Ok(()) }

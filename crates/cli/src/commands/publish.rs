@@ -24,6 +24,7 @@ use self::template::Template;
 use self::turns::Turns;
 use crate::args::{Archived, Doubt, PublishArgs, Resolved, Settings, WithoutPayload};
 use crate::failure::Failure;
+use crate::health;
 use crate::input::{self, InputLine, unread};
 use crate::output::{is_interactive, say, tell};
 use crate::signals::Stop;
@@ -110,6 +111,7 @@ pub(super) async fn run(mut args: PublishArgs, settings: &Settings, mut stop: St
         (None, true) => Lane::Volatile,
         (None, false) => Lane::Reliable,
     };
+    health::set_ready();
     let stored = args.stored.map(usize::from);
     if has_store && lane == Lane::Reliable && stored.is_none() && !args.delivered {
         return outbox::run(&mesh, &channel, (source, &template), (args.timeout, &turns), flag, stop).await;

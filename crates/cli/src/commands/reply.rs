@@ -9,6 +9,7 @@ use tokio::task::JoinSet;
 use super::shell::ShellCommand;
 use crate::args::{ReplyArgs, Settings};
 use crate::failure::Failure;
+use crate::health;
 use crate::output::tell;
 use crate::printable::printable;
 use crate::session;
@@ -32,6 +33,7 @@ pub(super) async fn run(args: ReplyArgs, settings: &Settings, mut stop: Stop) ->
     let command = Arc::new(command);
     let mut requests = mesh.channel(channel.as_str()).requests().concurrency(args.concurrency.into());
     tell(&format!("answering requests in channel {:?} as node {}", channel.as_str(), mesh.node_id()));
+    health::set_ready();
     let mut running = JoinSet::new();
     let (keep, kept) = mpsc::channel();
     let serve = async {

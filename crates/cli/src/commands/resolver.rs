@@ -23,6 +23,7 @@ use serde_json::json;
 use self::certificate::Certificate;
 use crate::args::{ServeArgs, Settings, Shape};
 use crate::failure::{Failure, with_causes};
+use crate::health;
 use crate::metrics;
 use crate::output::{say, tell};
 use crate::signals::Stop;
@@ -106,6 +107,7 @@ pub(super) async fn serve(args: ServeArgs, settings: &Settings, mut stop: Stop) 
             tell(&format!("note: members that trust this certificate's CA can use {named}"));
         }
     }
+    health::set_ready();
     watch(&server, &args, certificate.as_ref(), &mut stop).await?;
     server.shutdown().await;
     if args.json { say(&json!({ "event": "left" }).to_string()) } else { Ok(()) }

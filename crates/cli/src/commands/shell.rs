@@ -16,6 +16,7 @@ use tokio::process::{Child, ChildStdin, Command};
 
 use self::orphans::Awaited;
 use crate::args::{MeshOptions, Settings, duration_text};
+use crate::health::NOTIFY_SOCKET;
 use crate::signals::Stop;
 
 /// How long after a command has died of a shutdown signal this process may get the same one (a guess).
@@ -74,6 +75,7 @@ impl ShellCommand {
         for name in &self.hidden {
             command.env_remove(name);
         }
+        command.env_remove(NOTIFY_SOCKET);
         command.envs(self.passed.iter().cloned()).envs(variables);
         command.stdout(stdout).kill_on_drop(true);
         let (child, _awaited) = Awaited::spawn(&mut command).map_err(unstarted)?;

@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout};
 use super::roster;
 use crate::args::{LookArgs, MembersArgs, Settings, StatusArgs};
 use crate::failure::Failure;
+use crate::health;
 use crate::json::{Line, status_word};
 use crate::output::say;
 use crate::printable::printable;
@@ -136,6 +137,7 @@ pub(super) async fn join_briefly(
         session::leave(&mesh).await;
         return Err(failure);
     }
+    health::set_ready();
     Ok(Some(mesh))
 }
 

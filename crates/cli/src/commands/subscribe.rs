@@ -20,6 +20,7 @@ pub(super) use self::selection::Start;
 use self::selection::{Merged, Selection};
 use crate::args::{Settings, SubscribeArgs};
 use crate::failure::Failure;
+use crate::health;
 use crate::losses::{DRAIN_TIMEOUT, Losses};
 use crate::output::{Closed, Lines, is_interactive, tell, tell_all};
 use crate::session;
@@ -82,6 +83,7 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     let may_read = |rights: &Rights| selections.iter().try_for_each(|it| rights.check_read(&it.channels()));
     session::require(&mesh, may_read).await?;
     let subscription = begin(&mesh, &selections, start, checkpoint.as_ref(), goal).await?;
+    health::set_ready();
     let (lines, written) = Lines::stdout();
     let has_printed = Arc::new(AtomicBool::new(false));
     let mut printer = Printer {

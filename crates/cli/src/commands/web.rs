@@ -17,6 +17,7 @@ use self::site::Site;
 use crate::args::{ADMIT_LIFETIME_MAX, MeshOptions, Settings, WebArgs};
 use crate::credential::member_file;
 use crate::failure::{Failure, with_causes};
+use crate::health;
 use crate::output::{say, tell};
 use crate::session;
 use crate::signals::Stop;
@@ -51,6 +52,7 @@ pub(super) async fn run(args: WebArgs, settings: &Settings, mut stop: Stop) -> R
     else {
         return Ok(());
     };
+    health::set_ready();
     let events = mesh.events();
     let result = tokio::select! {
         () = stop.requested() => Ok(()),

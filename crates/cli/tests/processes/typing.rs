@@ -1,6 +1,7 @@
 //! End-to-end tests of what people type: times, sizes and addresses, short flags, the configured mesh, the
 //! default configuration file and the help.
 
+mod health;
 mod mistakes;
 mod service;
 mod wrong_mesh;

@@ -10,6 +10,7 @@ use super::{after, bytes, label, name};
 use crate::args::{ReceiveFilesArgs, Settings, duration_text};
 use crate::commands::bars::Bars;
 use crate::failure::Failure;
+use crate::health;
 use crate::output::{Closed, Lines};
 use crate::printable::printable;
 use crate::session;
@@ -48,6 +49,7 @@ pub(crate) async fn receive(
     let mut tally = Tally { size_max: options.size_max, needs_all: guest.is_some(), ..Tally::default() };
     session::require(&mesh, |rights| rights.check_exchange(&channel.normalized())).await?;
     let contents = Contents::new(mesh.channel(channel.as_str()), options);
+    health::set_ready();
     let (lines, written) = Lines::stdout();
     let watching = async {
         match &guest {

@@ -15,6 +15,7 @@ use super::{after, bytes, guest, label, name};
 use crate::args::{SendFileArgs, Settings, duration_text};
 use crate::commands::bars::Bars;
 use crate::failure::Failure;
+use crate::health;
 use crate::printable::{printable, shell_word};
 use crate::signals::Stop;
 use crate::watch::{no_member_failure, watch_quietly};
@@ -66,6 +67,7 @@ pub(crate) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop
     let contents = Contents::new(mesh.channel(channel.as_str()), ContentOptions::default());
     // The receivers' notices are meant for this process.
     mesh.channel(channel.as_str()).take_custody().await?;
+    health::set_ready();
     let mut deliveries = Deliveries::new(paths.len());
     let sent = tokio::select! {
         sent = offer_and_wait((&mesh, contents, &channel), &paths, args.to.as_deref(), args.count, &mut deliveries) => sent,

@@ -1,0 +1,83 @@
+//! Liveness and readiness of this process, for `/livez`, `/readyz` and systemd.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use peerchannel::Mesh;
+use tokio::time::timeout;
+
+pub(crate) const LIVENESS_PATH: &str = "/livez";
+pub(crate) const READINESS_PATH: &str = "/readyz";
+
+/// The variable in which systemd names its socket for notifications.
+pub(crate) const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
+
+/// How long the node may take to answer. It is half of the time limit of the HTTP request.
+const NODE_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Starting,
+    Serving,
+    Stopping,
+}
+
+#[derive(Clone)]
+struct State {
+    phase: Phase,
+    mesh: Option<Mesh>,
+}
+
+/// A process has one state, as it has one metrics recorder.
+fn state() -> MutexGuard<'static, State> {
+    static STATE: Mutex<State> = Mutex::new(State { phase: Phase::Starting, mesh: None });
+    STATE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Makes liveness depend on this node.
+pub(crate) fn observe(mesh: &Mesh) {
+    state().mesh = Some(mesh.clone());
+}
+
+/// Declares that the command has started everything that it serves.
+pub(crate) fn set_ready() {
+    let mut state = state();
+    if state.phase == Phase::Starting {
+        state.phase = Phase::Serving;
+        #[cfg(unix)]
+        notify_systemd();
+    }
+}
+
+/// Declares that the command takes no new work. It may still finish what it has.
+pub(crate) fn set_stopping() {
+    state().phase = Phase::Stopping;
+}
+
+/// Fails with the reason if only a restart can help.
+pub(crate) async fn liveness() -> Result<(), &'static str> {
+    let State { phase: Phase::Serving, mesh: Some(mesh) } = state().clone() else { return Ok(()) };
+    match timeout(NODE_TIMEOUT, mesh.stats()).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(_)) => Err("the node has left the mesh"),
+        Err(_) => Err("the node does not respond"),
+    }
+}
+
+/// Fails with the reason if clients should go elsewhere.
+pub(crate) async fn readiness() -> Result<(), &'static str> {
+    let phase = state().phase;
+    match phase {
+        Phase::Starting => Err("starting"),
+        Phase::Serving => liveness().await,
+        Phase::Stopping => Err("stopping"),
+    }
+}
+
+/// Does nothing unless systemd has started the process with `Type=notify`.
+#[cfg(unix)]
+fn notify_systemd() {
+    if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+        tracing::warn!(%error, "cannot notify systemd");
+    }
+}
