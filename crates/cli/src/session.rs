@@ -123,7 +123,7 @@ pub(crate) async fn visit_with(
     if traffic == Traffic::Subscribed {
         select_channels(&mut options);
     }
-    join_with(Role::Transient, mesh, options, settings, stop, identity).await
+    Box::pin(join_with(Role::Transient, mesh, options, settings, stop, identity)).await
 }
 
 /// Joins a mesh. Returns `Ok(None)` if a signal interrupts.
@@ -140,7 +140,7 @@ pub(crate) async fn join_as(
         Role::Transient => settings.complete_transient(options),
         _ => settings.complete(options),
     };
-    join_with(role, mesh, options, settings, stop, identity).await
+    Box::pin(join_with(role, mesh, options, settings, stop, identity)).await
 }
 
 /// Joins as a long-running member, with complete `options`. `serve` amends the WebSocket listener.
@@ -151,7 +151,7 @@ pub(crate) async fn join_serving(
     stop: &mut Stop,
     serve: impl FnOnce(WebSocketOptions) -> WebSocketOptions,
 ) -> Result<Option<Mesh>, Failure> {
-    join_with(Role::Custodian, mesh, options, settings, stop, serve).await
+    Box::pin(join_with(Role::Custodian, mesh, options, settings, stop, serve)).await
 }
 
 /// Joins a mesh with `options` that have already been merged with the environment variables and the
