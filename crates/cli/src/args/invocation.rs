@@ -7,9 +7,12 @@ use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
 use peerchannel::Ticket;
 
 use super::operands::{Placement, channel_hint};
-use super::{Cli, Command, MqttOptions, habits, is_start_of_ticket, since};
+use super::{Cli, Command, MqttOptions, habits, since};
 use crate::output::{is_interactive, tell, tell_all};
 use crate::printable::abridged;
+
+/// Maximum number of lines into which a ticket is expected to wrap.
+const PIECES_MAX: usize = 64;
 
 impl Cli {
     /// Parses the process's arguments. Prints the help or an error and exits, if they ask for that.
@@ -19,9 +22,7 @@ impl Cli {
             words.iter().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
         let cli = Self::from_words(&words).unwrap_or_else(|error| {
             // The parser's message would repeat a part of the secret.
-            if error.kind() == ErrorKind::UnknownArgument
-                && texts.iter().any(|word| is_start_of_ticket(word) && word.parse::<Ticket>().is_err())
-            {
+            if error.kind() == ErrorKind::UnknownArgument && has_split_ticket(&texts) {
                 tell("error: the ticket is in several pieces: remove the spaces and line breaks in it");
                 std::process::exit(2);
             }
@@ -64,6 +65,13 @@ impl Cli {
         }
         Ok(cli)
     }
+}
+
+/// Returns whether several adjacent words together are a ticket.
+fn has_split_ticket(words: &[String]) -> bool {
+    let Some(first) = words.iter().position(|word| word.starts_with("pc1")) else { return false };
+    let pieces = words[first..].iter().take_while(|word| !word.starts_with('-')).count();
+    (2..=pieces.min(PIECES_MAX)).any(|count| words[first..][..count].concat().parse::<Ticket>().is_ok())
 }
 
 /// Returns where the first operand stands, in a command that requires `--channel`.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use peerchannel::{Mesh, NodeId};
 use peerchannel_content::{Info, Kind};
 
-pub(super) use self::guest::is_file_ticket;
+pub(super) use self::guest::files_of;
 pub(super) use self::receive::receive;
 pub(super) use self::send::send;
 use crate::printable::printable;

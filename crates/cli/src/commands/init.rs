@@ -61,7 +61,11 @@ pub(super) async fn run(mut args: InitArgs, settings: &Settings, mut stop: Stop)
     update.add_shared(&shared)?;
     update.check()?;
     if matches!(credential, Credential::Create(_)) {
-        credential::check_name_is_unused(&mesh, &settings.complete(shared.mesh.clone())).await?;
+        let options = settings.complete(shared.mesh.clone());
+        tokio::select! {
+            unused = credential::check_name_is_unused(&mesh, &options) => unused?,
+            () = stop.requested() => return Err(Failure::Interrupted),
+        }
     }
 
     let options = MeshOptions { mesh_name: None, outbox: None, ..shared.mesh };

@@ -9,7 +9,7 @@ use std::time::Duration;
 use peerchannel::{MemberLoss, Mesh, MeshEvent, NodeId, Refusal, Ticket, TicketRefusal};
 use tokio::time::{sleep, timeout};
 
-use crate::args::{MeshOptions, Settings, Temporary, state_folder};
+use crate::args::{MeshOptions, ReceiveFilesArgs, Settings, Temporary, state_folder};
 use crate::commands::invite::{ADMIT_LIFETIME, fault, warn_if_unreachable};
 use crate::credential::member_file;
 use crate::failure::Failure;
@@ -19,7 +19,7 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::EARLY_NOTE;
 
-/// How the name of a temporary mesh begins.
+/// How the name of a temporary mesh begins. The number of files follows, so that the ticket tells it to the receiver.
 const MESH_PREFIX: &str = "send-file-";
 
 /// How long a receiver tries to reach the sender (a guess). It allows for several dials through a relay.
@@ -51,7 +51,7 @@ pub(super) async fn host(
     if options.resolver.is_empty() {
         options.resolver.push("none".to_owned());
     }
-    let name = format!("{MESH_PREFIX}{:08x}", rand::random::<u32>());
+    let name = format!("{MESH_PREFIX}{}-{:08x}", paths.len(), rand::random::<u32>());
     session::visit(Some(&name), options, &own_settings, stop).await
 }
 
@@ -62,9 +62,9 @@ fn enrolled_directories(settings: &Settings) -> Vec<String> {
     session::contacts(&options).map(|ticket| ticket.directories().to_vec()).unwrap_or_default()
 }
 
-/// Prints the command that receives `files` files. Returns only if its ticket expires unused.
-pub(super) async fn invite(mesh: &Mesh, files: usize, channel: &str, receivers: u64) -> Failure {
-    if let Err(failure) = print_command(mesh, files, channel, receivers).await {
+/// Prints the command that receives the files. Returns only if its ticket expires unused.
+pub(super) async fn invite(mesh: &Mesh, channel: &str, receivers: u64) -> Failure {
+    if let Err(failure) = print_command(mesh, channel, receivers).await {
         return failure;
     }
     if timeout(ADMIT_LIFETIME, mesh.wait_online()).await.is_ok() {
@@ -73,7 +73,7 @@ pub(super) async fn invite(mesh: &Mesh, files: usize, channel: &str, receivers: 
     Failure::runtime("the ticket has expired")
 }
 
-async fn print_command(mesh: &Mesh, files: usize, channel: &str, receivers: u64) -> Result<(), Failure> {
+async fn print_command(mesh: &Mesh, channel: &str, receivers: u64) -> Result<(), Failure> {
     let uses = NonZeroU32::new(u32::try_from(receivers).unwrap_or(u32::MAX));
     let ticket = mesh.admit_by_ticket(ADMIT_LIFETIME, uses).await.map_err(fault)?;
     warn_if_unreachable(mesh).await;
@@ -86,7 +86,7 @@ async fn print_command(mesh: &Mesh, files: usize, channel: &str, receivers: u64)
     let channel =
         if channel == "files" { String::new() } else { format!(" --channel {}", shell_word(channel)) };
     tell("On the receiving machine, run this in the folder where the files should go:");
-    say(&format!("peerchannel receive-files --dir . --count {files}{channel} {ticket}"))
+    say(&format!("peerchannel receive-files --dir .{channel} {ticket}"))
 }
 
 /// Returns only if the sender is not reached.
@@ -102,9 +102,11 @@ async fn await_sender(mesh: &Mesh) -> Failure {
     Failure::runtime(format!("the sender does not answer: {CAUSES}"))
 }
 
-/// Returns whether a ticket is from `send-file --invite`.
-pub(crate) fn is_file_ticket(ticket: &Ticket) -> bool {
-    ticket.facts().mesh.as_str().starts_with(MESH_PREFIX) && ticket.grant().is_some()
+/// Returns the number of files that a ticket from `send-file --invite` is for, and `None` for any other ticket.
+pub(crate) fn files_of(ticket: &Ticket) -> Option<u64> {
+    ticket.grant()?;
+    let (files, _) = ticket.facts().mesh.as_str().strip_prefix(MESH_PREFIX)?.split_once('-')?;
+    files.parse().ok()
 }
 
 /// The receiver's side of a temporary mesh.
@@ -115,9 +117,11 @@ pub(super) struct Guest {
 }
 
 impl Guest {
-    /// Returns `None` unless `mesh` is a ticket from `send-file --invite`. Otherwise amends `options` for it.
-    pub(super) fn of(mesh: Option<&str>, options: &mut MeshOptions) -> Option<Self> {
-        let ticket = mesh?.parse().ok().filter(is_file_ticket)?;
+    /// Returns `None` unless the mesh is a ticket from `send-file --invite`. Otherwise amends `args` for it.
+    pub(super) fn of(args: &mut ReceiveFilesArgs) -> Option<Self> {
+        let ticket: Ticket = args.mesh.as_deref()?.parse().ok()?;
+        args.count.get_or_insert(files_of(&ticket)?);
+        let options = &mut args.options;
         let id = blake3::hash(ticket.to_string().as_bytes()).to_hex();
         let folder = state_folder().map(|state| state.join("tickets").join(&id[..16]));
         let folder = folder.filter(|folder| fs::create_dir_all(folder).is_ok());
@@ -128,16 +132,16 @@ impl Guest {
         Some(Self { sender: ticket.facts().inviter, folder })
     }
 
-    /// Returns once the sender has left, and fails if it never admits this node.
-    pub(super) async fn watch(&self, mesh: &Mesh) -> Result<(), Failure> {
+    /// Returns once the files can no longer arrive.
+    pub(super) async fn watch(&self, mesh: &Mesh) -> Failure {
         let mut events = mesh.events();
         let follow = async {
             while let Some(event) = events.next().await {
                 match event {
                     MeshEvent::Refused { reason: Refusal::Ticket(TicketRefusal::UsedUp), .. } => {
-                        return Err(Failure::runtime(
+                        return Failure::runtime(
                             "another receiver has used this command: ask the sender for a new one",
-                        ));
+                        );
                     }
                     MeshEvent::MemberDown { node, reason: MemberLoss::Left, .. } if node == self.sender => {
                         break;
@@ -146,11 +150,13 @@ impl Guest {
                 }
             }
             sleep(FINISH_TIME).await;
-            Ok(())
+            Failure::runtime(
+                "the sender has stopped: ask for a new command, which resumes the download in this folder",
+            )
         };
         tokio::select! {
-            left = follow => left,
-            failure = await_sender(mesh) => Err(failure),
+            failure = follow => failure,
+            failure = await_sender(mesh) => failure,
         }
     }
 

@@ -10,12 +10,11 @@ use super::{after, bytes, label, name};
 use crate::args::{ReceiveFilesArgs, Settings, duration_text};
 use crate::commands::bars::Bars;
 use crate::failure::Failure;
-use crate::health;
 use crate::output::{Closed, Lines};
 use crate::printable::printable;
-use crate::session;
 use crate::signals::Stop;
 use crate::watch::watch;
+use crate::{health, session};
 
 /// Maximum number of failed or incomplete files that `receive-files` remembers in order to determine its exit
 /// status. A limit is needed because peers control the number of offers.
@@ -34,10 +33,8 @@ pub(crate) async fn receive(
         Failure::runtime(format!("--dir {}: {why}", args.dir.display()))
     })?;
     #[cfg(unix)]
-    rustix::fs::access(&args.dir, rustix::fs::Access::WRITE_OK).map_err(|error| {
-        Failure::runtime(format!("--dir {}: cannot write there: {error}", args.dir.display()))
-    })?;
-    let guest = Guest::of(args.mesh.as_deref(), &mut args.options);
+    check_writable(&args.dir)?;
+    let guest = Guest::of(&mut args);
     let settings = if guest.is_some() { &settings.without_mesh() } else { settings };
     let Some(mesh) = session::join(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {
         return args.count.map_or(Ok(()), |count| Err(interrupted(0, count)));
@@ -54,7 +51,7 @@ pub(crate) async fn receive(
     let watching = async {
         match &guest {
             Some(guest) => guest.watch(&mesh).await,
-            None => Err(watch(&mesh, mesh.events(), None).await),
+            None => watch(&mesh, mesh.events(), None).await,
         }
     };
     let ended = tokio::select! {
@@ -70,7 +67,7 @@ pub(crate) async fn receive(
             Some(count) => Err(interrupted(tally.taken, count)),
             None => tally.check(),
         },
-        left = watching => left.and_then(|()| tally.check_without_sender(args.count)),
+        failure = watching => Err(failure),
         // A closed stdout, as after `head`, is a normal end.
         () = lines.closed() => Ok(()),
     };
@@ -83,6 +80,20 @@ pub(crate) async fn receive(
     }
     let written = written.wait().await;
     ended.and(written)
+}
+
+#[cfg(unix)]
+fn check_writable(folder: &std::path::Path) -> Result<(), Failure> {
+    use rustix::fs::{Access, AtFlags, CWD, accessat};
+    use rustix::io::Errno;
+
+    match accessat(CWD, folder, Access::WRITE_OK, AtFlags::EACCESS) {
+        Err(error @ (Errno::ACCESS | Errno::ROFS)) => {
+            Err(Failure::runtime(format!("--dir {}: cannot write there: {error}", folder.display())))
+        }
+        // A sandbox may refuse the check itself.
+        _ => Ok(()),
+    }
 }
 
 /// The outcome of the offers received so far.
@@ -111,16 +122,6 @@ impl Tally {
             }
             _ => {}
         }
-    }
-
-    /// Fails unless everything had arrived when the only sender left.
-    fn check_without_sender(&self, count: Option<u64>) -> Result<(), Failure> {
-        if self.taken >= count.unwrap_or(1) && self.missing.is_empty() {
-            return Ok(());
-        }
-        Err(Failure::runtime(
-            "the sender has stopped: ask for a new command, which resumes the download in this folder",
-        ))
     }
 
     fn check(&self) -> Result<(), Failure> {

@@ -78,7 +78,7 @@ pub(crate) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop
         }
         () = stop.requested() => Err(Failure::runtime("interrupted")),
         failure = watch_quietly(&mesh, mesh.events(), None), if !args.invite => Err(failure),
-        failure = guest::invite(&mesh, paths.len(), &args.channel, args.count), if args.invite => Err(failure),
+        failure = guest::invite(&mesh, &args.channel, args.count), if args.invite => Err(failure),
     };
     session::leave_as_consumer(&mesh, |other| *other == channel).await;
     let has = deliveries.complete();

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use crate::args::{
     CUT_TICKET, InitArgs, MeshOptions, Settings, default_member_file, is_start_of_ticket, mesh_of,
 };
-use crate::commands::files::is_file_ticket;
+use crate::commands::files::files_of;
 use crate::credential::{VARIABLE, member_file};
 use crate::failure::Failure;
 use crate::private_file::open_ticket;
@@ -40,7 +40,7 @@ pub(super) fn ticket(args: &InitArgs) -> Result<Option<Ticket>, Failure> {
             mesh.as_str()
         )));
     }
-    if is_file_ticket(&ticket) {
+    if files_of(&ticket).is_some() {
         return Err(Failure::usage(
             "this ticket is for files: run the whole line, which has `receive-files` in it",
         ));

@@ -113,7 +113,7 @@ fn options_and_operands_that_mean_something_else_are_named() {
     let _ann = configure(&place, "m");
     enter(&place, "send-file --invite pi@garage:/tmp").expect(1, &["no destination as `scp` does"]);
     if cfg!(target_os = "linux") {
-        enter(&place, "receive-files --dir /proc/self").expect(1, &["cannot write there"]);
+        enter(&place, "receive-files --dir /proc/sys").expect(1, &["cannot write there"]);
     }
     write_default_file(&place, "service.store = 'a'\n[service]\nkeep = 'b'");
     enter(&place, "members").expect(2, &["already has lines that begin with `service.`"]);
