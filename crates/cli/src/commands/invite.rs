@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::args::{ADMIT_LIFETIME_MAX, InviteArgs, Settings};
 use crate::commands::status;
 use crate::failure::{Failure, with_causes};
+use crate::health;
 use crate::new_file::{self, Readers};
 use crate::output::{say, tell};
 use crate::private_file::read_ticket;
@@ -187,11 +188,12 @@ async fn admit_newcomers(
 
 /// Prints a ticket, or writes it to a file.
 fn output_ticket(ticket: &str, out: Option<&Path>) -> Result<(), Failure> {
-    match out {
+    let written = match out {
         // An admitting ticket is as sensitive as a password.
         Some(path) => new_file::replace(path, format!("{ticket}\n").as_bytes(), Readers::Owner),
         None => say(ticket),
-    }
+    };
+    written.inspect(|()| health::set_ready())
 }
 
 pub(super) fn fault(error: impl std::error::Error) -> Failure {

@@ -11,14 +11,30 @@ fn probe(place: &Place, address: &str, options: &str) -> Ran {
     enter(place, &format!("probe --metrics {address} {options}"))
 }
 
+/// Probes until the result is `status` and `text`. On a stalled machine, a single probe can time out.
+fn wait_for(place: &Place, line: &str, status: i32, text: &str) {
+    eventually(&format!("`{line}` prints {text:?}"), ONLINE, || {
+        let ran = enter(place, line);
+        ran.status.code() == Some(status) && ran.stdout + &ran.stderr == format!("{text}\n")
+    });
+}
+
 fn wait_ready(place: &Place, address: &str) {
-    eventually("the command is ready", ONLINE, || probe(place, address, "").stdout == "ready\n");
+    wait_for(place, &format!("probe --metrics {address}"), 0, "ready");
+}
+
+#[cfg(unix)]
+fn wait_alive_but_not_ready(place: &Place, address: &str, why: &str) {
+    wait_for(place, &format!("probe --metrics {address}"), 1, &format!("error: not ready: {why}"));
+    wait_for(place, &format!("probe --metrics {address} --live"), 0, "alive");
 }
 
 #[test]
 fn every_long_running_command_becomes_ready() {
     let place = Place::open();
     let _ann = configure(&place, "m");
+    // Killing one would make the next wait for it.
+    let mut running = Vec::new();
     for line in [
         "archive --store history",
         "mqtt --mqtt-listen 127.0.0.1:0",
@@ -37,6 +53,7 @@ fn every_long_running_command_becomes_ready() {
     ] {
         let process = start(&place, &format!("{line} --metrics 0"));
         wait_ready(&place, &metrics_address(&process));
+        running.push(process);
     }
 }
 
@@ -46,9 +63,7 @@ fn command_is_alive_but_not_ready_while_it_starts() {
     let place = Place::open();
     // The password is read from stdin, which stays open.
     let process = start(&place, "sub m -c c --password-file /dev/stdin -l localhost:0 -r none --metrics 0");
-    let address = metrics_address(&process);
-    probe(&place, &address, "").expect(1, &["not ready: starting"]);
-    assert_eq!(probe(&place, &address, "--live").stdout, "alive\n");
+    wait_alive_but_not_ready(&place, &metrics_address(&process), "starting");
 }
 
 #[cfg(unix)]
@@ -64,8 +79,7 @@ fn worker_is_alive_but_not_ready_while_it_finishes_a_job() {
     worker.wait_stderr("started", ONLINE);
     worker.terminate();
     worker.wait_stderr("waiting for 1 running job", ONLINE);
-    probe(&place, &address, "").expect(1, &["not ready: stopping"]);
-    probe(&place, &address, "--live").expect(0, &[]);
+    wait_alive_but_not_ready(&place, &address, "stopping");
     place.secret("done", "");
     assert!(worker.wait_end(ONLINE).0.success());
 }
@@ -87,7 +101,7 @@ fn lone_archive_notifies_systemd_and_is_probed_through_the_configuration() {
     let length = systemd.recv(&mut message).unwrap();
     assert_eq!(&message[..length], b"READY=1\n");
     write_default_file(&place, &format!("service.metrics = '{}'", metrics_address(&archive)));
-    assert_eq!(enter(&place, "probe").stdout, "ready\n");
+    wait_for(&place, "probe", 0, "ready");
 }
 
 #[test]
