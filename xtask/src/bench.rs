@@ -29,14 +29,15 @@ pub(crate) fn run(typed: &[&str]) -> Result<(), String> {
     let figures = target.join("bench.json");
     let (section, mut command) = match args.as_slice() {
         ["wire", rest @ ..] => return process::run(cargo(&bench("wire")).args(rest)),
-        [name @ ("cursor" | "durable" | "idle" | "mqtt" | "one-shot" | "python" | "rights"), ..]
-            if record =>
-        {
+        [
+            name @ ("cursor" | "durable" | "idle" | "memory" | "mqtt" | "one-shot" | "python" | "rights"),
+            ..,
+        ] if record => {
             return Err(format!("`bench {name}` prints its table: leave --record out"));
         }
         // The ratios need no LTO, and `--workspace` selects features that share dependencies with other
         // release builds.
-        [name @ ("cursor" | "rights"), rest @ ..] => {
+        [name @ ("cursor" | "memory" | "rights"), rest @ ..] => {
             return process::run(
                 cargo(&["bench", "--locked", "--workspace", "--bench", name, "--"]).args(rest),
             );
