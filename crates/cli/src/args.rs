@@ -51,7 +51,7 @@ use self::service::Claim;
 pub(crate) use self::permissions::selected_pattern;
 pub(crate) use cert::{CaArgs, CertCommand, IssueArgs, RevokeArgs};
 pub(crate) use channels::ChannelsArgs;
-pub(crate) use config_file::{ConfigFile, config_folder, default_path, state_folder};
+pub(crate) use config_file::{ConfigFile, config_folder, default_path, state_path};
 pub(crate) use dashboard::{DashboardArgs, PageArgs, TopologyArgs};
 pub(crate) use directory::{ResolverCommand, ServeArgs, Shape};
 pub(crate) use duration::{duration_text, parse_duration};

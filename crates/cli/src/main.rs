@@ -34,6 +34,8 @@ mod session;
 mod signals;
 mod unsent;
 mod watch;
+#[cfg(windows)]
+mod windows_service;
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
@@ -46,27 +48,42 @@ use crate::failure::Failure;
 /// The default log filter.
 pub(crate) const LOG_DEFAULT: &str = "warn";
 
+/// musl's allocator has one lock for all threads (docs/performance.md).
+#[cfg(target_env = "musl")]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     let cli = Cli::from_process();
+    #[cfg(windows)]
+    if let Some(log) = &cli.global.windows_service {
+        let served = windows_service::serve(log, || execute(Cli::from_process()));
+        return served.map_or_else(|failure| report(&failure, &Origins::default()), |()| 0).into();
+    }
+    execute(cli).into()
+}
+
+/// Runs a command, and returns the exit status.
+fn execute(cli: Cli) -> u8 {
     let settings = match args::load(&cli) {
         Ok(settings) => settings,
         Err(failure) => return report(&failure, &Origins::default()),
     };
     let origins = Origins::new(&cli, &settings);
     match run(cli, &settings) {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(()) => 0,
         Err(failure) => report(&failure, &origins),
     }
 }
 
-fn report(failure: &Failure, origins: &Origins) -> ExitCode {
+fn report(failure: &Failure, origins: &Origins) -> u8 {
     if !matches!(failure, Failure::Interrupted) {
         output::tell(&format!("error: {failure}"));
         for note in origins.notes(&failure.to_string()) {
             output::tell(&note);
         }
     }
-    ExitCode::from(failure.status())
+    failure.status()
 }
 
 fn run(cli: Cli, settings: &Settings) -> Result<(), Failure> {
@@ -100,7 +117,7 @@ fn start_log(filter: &str) -> Result<(), Failure> {
     })?;
     tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
+        .with_writer(output::stderr)
         .with_ansi(std::io::stderr().is_terminal())
         // Otherwise a failed write to stderr is reported on stderr, which panics.
         .log_internal_errors(false)

@@ -161,8 +161,16 @@ pub(crate) fn write_all(bytes: &[u8]) -> Result<(), Failure> {
 /// Prints a line to stderr. Write errors are ignored, because a command's result must not depend on stderr.
 pub(crate) fn tell(text: &str) {
     let text = abridged(text);
-    let mut stderr = io::stderr().lock();
-    let _ = stderr.write_all(text.as_bytes()).and_then(|()| stderr.write_all(b"\n"));
+    let _ = stderr().write_all(format!("{text}\n").as_bytes());
+}
+
+/// Returns stderr, or the log file of a Windows service, which has no stderr.
+pub(crate) fn stderr() -> Box<dyn io::Write> {
+    #[cfg(windows)]
+    if let Some(file) = crate::windows_service::log_file() {
+        return Box::new(file);
+    }
+    Box::new(io::stderr())
 }
 
 /// Returns whether a person reads stderr. Guesses and progress are printed only then, because cron mails any output.

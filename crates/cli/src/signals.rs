@@ -1,5 +1,8 @@
-//! Handling of shutdown signals: Ctrl-C everywhere, and SIGTERM and SIGHUP where they exist. SIGHUP is
-//! ignored under `nohup`, and stops an MQTT listener only if its terminal has closed.
+//! Handling of shutdown signals.
+//!
+//! On Unix they are SIGINT, SIGTERM and SIGHUP. SIGHUP is ignored under `nohup`, and stops an MQTT listener or a
+//! systemd service only if its terminal has closed. On Windows they are Ctrl-C, Ctrl-Break, a closed console, a
+//! shutdown, and a stop of the service.
 
 use std::io;
 use std::sync::Arc;
@@ -28,7 +31,10 @@ impl Stop {
     /// Installs the signal handlers. Must be called within a runtime.
     pub(crate) fn listen() -> io::Result<Self> {
         let (sender, receiver) = watch::channel(false);
-        let stop = Self { receiver, is_exiting: watch::Sender::new(false), survives_reload: Arc::default() };
+        // `systemctl reload` sends SIGHUP.
+        let is_systemd_service = std::env::var_os(health::NOTIFY_SOCKET).is_some();
+        let survives_reload = Arc::new(AtomicBool::new(is_systemd_service));
+        let stop = Self { receiver, is_exiting: watch::Sender::new(false), survives_reload };
         let is_exiting = stop.is_exiting.clone();
         let mut signals = Signals::new(stop.survives_reload.clone())?;
         tokio::spawn(async move {
@@ -123,7 +129,8 @@ impl Signals {
                     return Some(());
                 }
                 tell(
-                    "SIGHUP changes nothing: the files of users and certificates are read again when they change",
+                    "SIGHUP changes nothing: the files of passwords, users and certificates are read again when they \
+                     change, and other changes need a restart",
                 );
             }
         };
@@ -168,18 +175,36 @@ fn is_under_nohup() -> bool {
     ignored.map_or_else(|| !(io::stdout().is_terminal() || io::stderr().is_terminal()), |mask| mask & 1 == 1)
 }
 
-#[cfg(not(unix))]
-struct Signals;
+#[cfg(windows)]
+struct Signals {
+    interrupt: tokio::signal::windows::CtrlC,
+    ctrl_break: tokio::signal::windows::CtrlBreak,
+    close: tokio::signal::windows::CtrlClose,
+    shutdown: tokio::signal::windows::CtrlShutdown,
+}
 
-#[cfg(not(unix))]
+#[cfg(windows)]
 impl Signals {
     fn new(_: Arc<AtomicBool>) -> io::Result<Self> {
-        Ok(Self)
+        use tokio::signal::windows::{ctrl_break, ctrl_c, ctrl_close, ctrl_shutdown};
+        Ok(Self {
+            interrupt: ctrl_c()?,
+            ctrl_break: ctrl_break()?,
+            close: ctrl_close()?,
+            shutdown: ctrl_shutdown()?,
+        })
     }
 
+    /// After a closed console or a shutdown, Windows ends the process within about 5 s, which suffices to leave.
     async fn next(&mut self) {
-        if tokio::signal::ctrl_c().await.is_err() {
-            std::future::pending::<()>().await;
+        // A service is stopped earlier in a shutdown, and must not take this for a second signal.
+        let is_in_console = crate::windows_service::log_file().is_none();
+        tokio::select! {
+            _ = self.interrupt.recv() => {}
+            _ = self.ctrl_break.recv() => {}
+            _ = self.close.recv() => {}
+            _ = self.shutdown.recv(), if is_in_console => {}
+            () = crate::windows_service::stop_requested() => {}
         }
     }
 }

@@ -264,7 +264,7 @@ pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     let mode = make_renamable(from);
     #[cfg(all(test, target_os = "linux"))]
     tests::assert_renamable(from);
-    let renamed = fs::rename(from, to);
+    let renamed = peerchannel::security::rename(from, to);
     restore_mode(if renamed.is_ok() { to } else { from }, mode);
     renamed
 }

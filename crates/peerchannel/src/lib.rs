@@ -199,12 +199,12 @@ pub mod membership {
 ///
 /// Start with [`Join::identity`], [`Mesh::invite`], [`Join::certificate`] or [`Mesh::invite_member`].
 pub mod security {
-    #[doc(hidden)]
-    pub use peerchannel_security::AtomicFile;
     pub use peerchannel_security::{
         Applicant, CertificateFault, Identity, Invitee, MemberCredential, RESTRICTED_USAGE_OID, RIGHTS_OID,
         RosterEntry, Standing, Text, TextEncoding, X509File, exposed_mode, rights_extension,
     };
+    #[doc(hidden)]
+    pub use peerchannel_security::{AtomicFile, rename};
     pub use peerchannel_wire::{Right, Rights, Ticket};
 
     pub use crate::api::{MemberInvitation, create_mesh, create_sealed_mesh};

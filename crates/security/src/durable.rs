@@ -3,10 +3,17 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use crate::text::Text;
 
 const OWNER_ONLY: u32 = 0o600;
+
+/// The delays between attempts to rename a file that another program has open: 2 s in total (a guess).
+const RENAME_DELAYS_MS: [u64; 8] = [5, 15, 30, 50, 100, 300, 500, 1000];
+
+/// `ERROR_ACCESS_DENIED`, `ERROR_SHARING_VIOLATION` and `ERROR_LOCK_VIOLATION` of Windows.
+const IN_USE_ON_WINDOWS: [i32; 3] = [5, 32, 33];
 
 /// A small file that is replaced atomically and durably. By default only its owner can read it.
 #[derive(Debug, Clone, Copy)]
@@ -44,7 +51,7 @@ impl<'a> AtomicFile<'a> {
         // Discard a temporary file left by a crash.
         remove_if_exists(&temporary)?;
         write_new(&temporary, content, self.mode)?;
-        if let Err(error) = fs::rename(&temporary, self.path) {
+        if let Err(error) = rename(&temporary, self.path) {
             let _ = fs::remove_file(&temporary);
             return Err(error);
         }
@@ -61,6 +68,33 @@ impl<'a> AtomicFile<'a> {
             synced => synced,
         }
     }
+}
+
+/// Like [`fs::rename`], but on Windows it retries for 2 s while the file is in use. Virus scanners and the search
+/// index open every new file briefly.
+///
+/// # Errors
+/// That of the last attempt.
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    let transient: &[i32] = if cfg!(windows) { &IN_USE_ON_WINDOWS } else { &[] };
+    retry(transient, std::thread::sleep, || fs::rename(from, to))
+}
+
+/// Repeats `operation` while it fails with one of the `transient` error codes.
+fn retry(
+    transient: &[i32],
+    mut sleep: impl FnMut(Duration),
+    mut operation: impl FnMut() -> io::Result<()>,
+) -> io::Result<()> {
+    for delay_ms in RENAME_DELAYS_MS {
+        match operation() {
+            Err(error) if error.raw_os_error().is_some_and(|code| transient.contains(&code)) => {
+                sleep(Duration::from_millis(delay_ms));
+            }
+            result => return result,
+        }
+    }
+    operation()
 }
 
 /// Durably creates a folder, unless it exists.
@@ -111,13 +145,23 @@ fn unique_beside(path: &Path) -> PathBuf {
     beside(path, &format!("tmp-{:016x}", rand::random::<u64>()))
 }
 
-#[cfg_attr(not(unix), expect(unused_variables, reason = "only Unix has modes"))]
+#[cfg_attr(not(any(unix, windows)), expect(unused_variables, reason = "a page has no files"))]
 fn write_new(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true);
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
+    // A handle that somebody opened before the ACL is set would keep its access.
+    #[cfg(windows)]
+    std::os::windows::fs::OpenOptionsExt::share_mode(&mut options, 0);
     let mut file = options.open(path)?;
+    #[cfg(windows)]
+    if mode == OWNER_ONLY
+        && let Err(error) = restrict_to_owner(path)
+    {
+        // FAT and some network shares have no ACLs, as they have no modes on Unix.
+        tracing::warn!(%error, path = %path.display(), "cannot restrict a file to its owner");
+    }
     let written = file.write_all(content).and_then(|()| file.sync_all());
     if written.is_err() {
         #[cfg_attr(target_family = "wasm", expect(clippy::drop_non_drop, reason = "a page has no files"))]
@@ -125,6 +169,27 @@ fn write_new(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
         let _ = fs::remove_file(path);
     }
     written
+}
+
+/// Replaces a file's inherited ACL with one for this user, the system and the administrators.
+#[cfg(windows)]
+fn restrict_to_owner(path: &Path) -> io::Result<()> {
+    use windows_permissions::constants::{SeObjectType, SecurityInformation};
+    use windows_permissions::{LocalBox, SecurityDescriptor, utilities, wrappers};
+
+    let user = utilities::current_process_sid()?;
+    let descriptor: LocalBox<SecurityDescriptor> =
+        format!("D:P(A;;FA;;;{user})(A;;FA;;;SY)(A;;FA;;;BA)").parse()?;
+    let parts = SecurityInformation::Dacl | SecurityInformation::ProtectedDacl;
+    wrappers::SetNamedSecurityInfo(
+        path,
+        SeObjectType::SE_FILE_OBJECT,
+        parts,
+        None,
+        None,
+        descriptor.dacl(),
+        None,
+    )
 }
 
 fn remove_if_exists(path: &Path) -> io::Result<()> {
@@ -170,6 +235,20 @@ mod tests {
         AtomicFile::locked(&path).replace(b"two").unwrap();
         assert_eq!(read(&path, 100).unwrap(), "two");
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn only_transient_errors_are_retried_and_only_for_two_seconds() {
+        let check = |code, failures: usize| {
+            let mut errors = std::iter::repeat_n(code, failures).map(io::Error::from_raw_os_error);
+            let mut waited = Duration::ZERO;
+            let result =
+                retry(&IN_USE_ON_WINDOWS, |delay| waited += delay, || errors.next().map_or(Ok(()), Err));
+            (result.map_err(|error| error.raw_os_error()), waited.as_millis())
+        };
+        assert_eq!(check(32, 2), (Ok(()), 20));
+        assert_eq!(check(32, 100), (Err(Some(32)), 2000));
+        assert_eq!(check(2, 1), (Err(Some(2)), 0));
     }
 
     #[test]

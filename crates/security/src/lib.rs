@@ -135,7 +135,7 @@ pub use certificate::{
     rights_extension,
 };
 #[doc(hidden)]
-pub use durable::AtomicFile;
+pub use durable::{AtomicFile, rename};
 pub use exposure::exposed_mode;
 pub use identity::{Identity, IdentityError};
 pub use identity_file::{EphemeralEpochs, EpochSource, IdentityFile};

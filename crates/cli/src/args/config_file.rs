@@ -1,7 +1,7 @@
 //! The choice of the configuration file: one that the user names, the default one, or none.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::duration::parse_bool;
 use super::general::Global;
@@ -69,28 +69,58 @@ pub(crate) fn default_path() -> Option<PathBuf> {
     Some(config_folder()?.join("config.toml"))
 }
 
-/// Returns the folder of the default file and the default member files.
+/// Returns the folder of the default file.
 pub(crate) fn config_folder() -> Option<PathBuf> {
-    user_folder("XDG_CONFIG_HOME", ".config")
+    CONFIG.folder(ROAMING)
 }
 
-/// Returns the folder in which commands remember facts between their runs.
-pub(crate) fn state_folder() -> Option<PathBuf> {
-    user_folder("XDG_STATE_HOME", ".local/state")
+/// Returns the path of a default member file.
+pub(super) fn member_path(name: &str) -> Option<PathBuf> {
+    CONFIG.local_path(&Path::new("members").join(name))
 }
 
-fn user_folder(variable: &str, default: &str) -> Option<PathBuf> {
-    // The XDG Base Directory Specification requires that a relative path be ignored.
-    let folder = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let in_home = |path| std::env::home_dir().filter(|home| home.is_absolute()).map(|home| home.join(path));
-    let base = folder(variable).or_else(|| {
-        if cfg!(windows) {
-            folder("APPDATA")
-        } else if cfg!(target_os = "macos") {
-            in_home("Library/Application Support")
-        } else {
-            in_home(default)
-        }
-    });
-    Some(base?.join("peerchannel"))
+/// Returns the path of a file or folder in which commands remember facts between their runs.
+pub(crate) fn state_path(kind: &str, name: impl AsRef<Path>) -> Option<PathBuf> {
+    STATE.local_path(&Path::new(kind).join(name))
+}
+
+/// A directory of the XDG Base Directory Specification.
+struct BaseDirectory {
+    variable: &'static str,
+    /// The default, relative to the home folder.
+    default: &'static str,
+}
+
+const CONFIG: BaseDirectory = BaseDirectory { variable: "XDG_CONFIG_HOME", default: ".config" };
+const STATE: BaseDirectory = BaseDirectory { variable: "XDG_STATE_HOME", default: ".local/state" };
+
+/// The variables with which Windows names the two parts of a user's profile.
+const ROAMING: &str = "APPDATA";
+const LOCAL: &str = "LOCALAPPDATA";
+
+impl BaseDirectory {
+    /// Returns the path of something that must stay on this machine, such as an identity. Windows copies the roaming
+    /// profile to other machines, so that is used only for what is already there.
+    fn local_path(&self, relative: &Path) -> Option<PathBuf> {
+        let roaming = self.folder(ROAMING).map(|folder| folder.join(relative));
+        let existing = roaming.filter(|path| path.symlink_metadata().is_ok());
+        existing.or_else(|| Some(self.folder(LOCAL)?.join(relative)))
+    }
+
+    fn folder(&self, on_windows: &str) -> Option<PathBuf> {
+        // The specification requires that a relative path be ignored.
+        let folder = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+        let in_home =
+            |path| std::env::home_dir().filter(|home| home.is_absolute()).map(|home| home.join(path));
+        let base = folder(self.variable).or_else(|| {
+            if cfg!(windows) {
+                folder(on_windows)
+            } else if cfg!(target_os = "macos") {
+                in_home("Library/Application Support")
+            } else {
+                in_home(self.default)
+            }
+        });
+        Some(base?.join("peerchannel"))
+    }
 }

@@ -19,6 +19,10 @@ pub(crate) struct Global {
     /// Read no configuration file; PEERCHANNEL_NO_CONFIG=1 skips the default one
     #[arg(long, global = true, help_heading = GENERAL, conflicts_with = "config")]
     pub(crate) no_config: bool,
+    /// Run as a Windows service, and append the log to this file; for the command line of `sc.exe create`
+    #[cfg(windows)]
+    #[arg(long, value_name = "LOG_FILE", global = true, help_heading = GENERAL)]
+    pub(crate) windows_service: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) general: General,
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use peerchannel::MeshName;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::config_file::config_folder;
+use super::config_file::member_path;
 use crate::failure::Failure;
 
 /// The characters of a mesh name that are escaped in a file name.
@@ -17,8 +17,8 @@ const STEM_MAX: usize = 200;
 /// Returns the path of a mesh's member file if no option names one.
 pub(crate) fn default_member_file(mesh: &MeshName) -> Result<PathBuf, Failure> {
     let stem = utf8_percent_encode(mesh.normalized().as_str(), ESCAPED).to_string();
-    match config_folder() {
-        Some(folder) if stem.len() <= STEM_MAX => Ok(folder.join("members").join(stem + ".member")),
+    match member_path(&format!("{stem}.member")) {
+        Some(path) if stem.len() <= STEM_MAX => Ok(path),
         Some(_) => Err(Failure::usage("the mesh name is too long for a file name: give --member-file FILE")),
         None => Err(Failure::usage("this user has no home folder: give --member-file FILE")),
     }

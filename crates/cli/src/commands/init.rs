@@ -20,7 +20,7 @@ use self::credential::Credential;
 use self::systemd::Unit;
 use super::mqtt::ENDPOINT;
 use super::permissions::{OWNER, create_member_file};
-use crate::args::{InitArgs, Keep, Layer, MeshOptions, Settings, default_member_file, service, state_folder};
+use crate::args::{InitArgs, Keep, Layer, MeshOptions, Settings, default_member_file, service, state_path};
 use crate::failure::Failure;
 use crate::output::{tell, tell_all};
 use crate::printable::printable;
@@ -158,8 +158,7 @@ fn service_defaults(mesh: &MeshName, typed: &Layer, configured: &Layer) -> Resul
     let given = typed.mesh.clone().over(configured.mesh.clone());
     let folder = || {
         let member_file = default_member_file(mesh)?;
-        let folder =
-            state_folder().zip(member_file.file_stem()).map(|(state, stem)| state.join("meshes").join(stem));
+        let folder = member_file.file_stem().and_then(|stem| state_path("meshes", stem));
         folder.ok_or_else(|| {
             Failure::usage("this user has no home folder: give --store DIR and --identity FILE")
         })

@@ -126,7 +126,7 @@ impl KeyFolder {
             let path = self.path.join(&name);
             // A leftover is harmless.
             let _ = if self.damaged.contains(&name) {
-                fs::rename(&path, path.with_added_extension("damaged"))
+                durable::rename(&path, &path.with_added_extension("damaged"))
             } else {
                 fs::remove_file(path)
             };

@@ -56,7 +56,14 @@ impl Folder {
         let mut builder = DirBuilder::new();
         #[cfg(unix)]
         std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+        #[cfg(windows)]
+        let is_new = !path.exists();
         builder.recursive(true).create(path)?;
+        #[cfg(windows)]
+        if is_new {
+            // FAT and some network shares have no ACLs, as they have no modes on Unix.
+            let _ = restrict_to_owner(path);
+        }
         let format_file = lock_file(&path.join(FORMAT_FILE))?;
         Ok(Self { path: path.to_owned(), format: read_format(&format_file)?, format_file })
     }
@@ -170,4 +177,25 @@ fn version(format: &[u8]) -> Option<u32> {
         .trim()
         .parse()
         .ok()
+}
+
+/// Replaces a folder's inherited ACL with one for this user, the system and the administrators. New files inherit it.
+#[cfg(windows)]
+fn restrict_to_owner(path: &Path) -> io::Result<()> {
+    use windows_permissions::constants::{SeObjectType, SecurityInformation};
+    use windows_permissions::{LocalBox, SecurityDescriptor, utilities, wrappers};
+
+    let user = utilities::current_process_sid()?;
+    let descriptor: LocalBox<SecurityDescriptor> =
+        format!("D:P(A;OICI;FA;;;{user})(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)").parse()?;
+    let parts = SecurityInformation::Dacl | SecurityInformation::ProtectedDacl;
+    wrappers::SetNamedSecurityInfo(
+        path,
+        SeObjectType::SE_FILE_OBJECT,
+        parts,
+        None,
+        None,
+        descriptor.dacl(),
+        None,
+    )
 }

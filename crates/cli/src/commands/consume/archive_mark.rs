@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use data_encoding::HEXLOWER;
 use peerchannel::Mesh;
 
-use crate::args::{MeshOptions, state_folder};
+use crate::args::{MeshOptions, state_path};
 use crate::failure::Failure;
 use crate::group_options::GroupOptions;
 
@@ -23,7 +23,7 @@ impl ArchiveMark {
         let setup =
             [mesh, &options.resolver.join(" "), &folder.to_string_lossy(), &group.name, channels].join("\0");
         let name = HEXLOWER.encode(&blake3::hash(setup.as_bytes()).as_bytes()[..16]);
-        Self(state_folder().map(|folder| folder.join("archived-groups").join(name)))
+        Self(state_path("archived-groups", name))
     }
 
     /// Creates the file. Without it, a run that finds no archive still prints a note, so a failure is only logged.

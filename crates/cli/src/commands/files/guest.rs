@@ -9,7 +9,7 @@ use std::time::Duration;
 use peerchannel::{MemberLoss, Mesh, MeshEvent, NodeId, Refusal, Ticket, TicketRefusal};
 use tokio::time::{sleep, timeout};
 
-use crate::args::{MeshOptions, ReceiveFilesArgs, Settings, Temporary, state_folder};
+use crate::args::{MeshOptions, ReceiveFilesArgs, Settings, Temporary, state_path};
 use crate::commands::invite::{ADMIT_LIFETIME, fault, warn_if_unreachable};
 use crate::credential::member_file;
 use crate::failure::Failure;
@@ -123,7 +123,7 @@ impl Guest {
         args.count.get_or_insert(files_of(&ticket)?);
         let options = &mut args.options;
         let id = blake3::hash(ticket.to_string().as_bytes()).to_hex();
-        let folder = state_folder().map(|state| state.join("tickets").join(&id[..16]));
+        let folder = state_path("tickets", &id[..16]);
         let folder = folder.filter(|folder| fs::create_dir_all(folder).is_ok());
         options.temporary = Some(Temporary::Guest);
         if options.identity.is_none() {

@@ -102,6 +102,10 @@ fn lone_archive_notifies_systemd_and_is_probed_through_the_configuration() {
     assert_eq!(&message[..length], b"READY=1\n");
     write_default_file(&place, &format!("service.metrics = '{}'", metrics_address(&archive)));
     wait_for(&place, "probe", 0, "ready");
+
+    archive.signal("HUP");
+    archive.wait_stderr("SIGHUP changes nothing", ONLINE);
+    enter(&place, "probe").expect(0, &[]);
 }
 
 #[test]
