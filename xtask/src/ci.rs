@@ -53,6 +53,7 @@ const LINTS: &[Step] = &[
     step("python lint", python::lint),
     step("web lint", web::lint),
     step("js lint", js::lint),
+    step("shellcheck", lint::shell_scripts).skipped_if(|| Ok(lint::missing_for_shell_scripts())),
     step("deny", lint::deny).skipped_if(|| Ok(lint::missing_for_deny())),
     step("clippy", lint::clippy),
     step("clippy for wasm32", || cross::lint_wasm(&target_dir()?))

@@ -3,8 +3,6 @@
 //! The *fresh* build is in `crates/js/dist`. The *embedded* one is committed in `crates/cli/web`, so that
 //! building the `peerchannel` command or packing the package needs no wasm toolchain.
 
-mod notices;
-
 use std::path::{self, Path, PathBuf};
 use std::{env, fs};
 
@@ -86,7 +84,8 @@ fn build() -> Result<Project, String> {
     let mut bindgen = process::cargo(&["run", "--locked", "--manifest-path", BINDGEN, "--target-dir"]);
     process::run(bindgen.arg(target_dir.join("bindgen")).arg("--").args([&module, &generated]))?;
     let file = generated.join("NOTICES.txt");
-    fs::write(&file, notices::of_artifacts(&artifacts)?).map_err(at(&file))?;
+    fs::write(&file, crate::notices::of_artifacts("peerchannel.wasm", WASM, &artifacts)?)
+        .map_err(at(&file))?;
     process::run(project.script("bundle").arg(generated))?;
     Ok(project)
 }

@@ -1,5 +1,7 @@
 //! The lints of Rust code and its dependencies on this machine's target. `cross` has those of other targets.
 
+use std::process::Command;
+
 use crate::process::{self, cargo, is_runnable};
 
 /// The benchmarks that are workspaces of their own.
@@ -30,6 +32,17 @@ pub(crate) fn benchmarks() -> Result<(), String> {
         process::run(clippy.args(DENY_WARNINGS))?;
     }
     Ok(())
+}
+
+/// Returns the reason why this machine cannot run [`shell_scripts`], if any.
+pub(crate) fn missing_for_shell_scripts() -> Option<String> {
+    (!is_runnable("shellcheck", "--version")).then(|| "shellcheck is missing".to_owned())
+}
+
+/// Lints the checks of a release, and the script of the Debian package.
+pub(crate) fn shell_scripts() -> Result<(), String> {
+    let script = "shellcheck --external-sources xtask/dist/*.sh crates/cli/packaging/debian/postinst";
+    process::run(Command::new("sh").args(["-c", script]).current_dir(crate::root()))
 }
 
 pub(crate) fn docs() -> Result<(), String> {

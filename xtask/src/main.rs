@@ -11,11 +11,13 @@ mod ci;
 mod codegen;
 mod compat;
 mod cross;
+mod dist;
 mod fuzz;
 mod js;
 mod lint;
 mod netlab;
 mod nextest;
+mod notices;
 mod npm;
 mod package;
 mod performance;
@@ -62,7 +64,7 @@ usage: cargo xtask COMMAND
                                  durable publish and replay beside NATS JetStream (needs nats-server),
                                  or the message store beside fjall
   bench cursor [--quick]         the size and the cost of a cursor after a million publishers
-  bench memory [--quick]         the memory of long-running members after 200,000 one-shot publishers
+  bench memory [--quick]         the memory of long-running members after 100,000 one-shot publishers
   bench rights                   what limited rights cost in throughput
   bench one-shot [publish|request|members]... [--calls N] [--archive] [--password] [--command FILE]
                                  500 calls in a row on the default resolver, in network namespaces
@@ -98,6 +100,10 @@ usage: cargo xtask COMMAND
   netlab [pairs|meshes|wan|congestion] [FILTER]
                                  NATs, firewalls and lossy links in network namespaces; prints a table.
                                  Needs Linux, root, iproute2 and nftables
+  dist [--check] [--debug] [--arch ARCH]... [ARTIFACT...]
+                                 build a release into target/artifacts: linux, deb, image, windows,
+                                 macos, wheels, sdist, npm and crates. --check also installs and runs
+                                 each (needs root); --debug does not optimize. See docs/releasing.md
   package [--verify]             pack every crate that is published (and build it from the package)
   package --install [--target-dir DIR]
                                  pack, install the command from the packages and from git into a
@@ -130,6 +136,7 @@ fn main() -> ExitCode {
         }
         ["js", rest @ ..] => js::run(rest),
         ["web", rest @ ..] => web::run(rest),
+        ["dist", rest @ ..] => dist::run(rest),
         ["package", rest @ ..] => package::run(rest),
         [] | ["help" | "--help" | "-h"] => {
             print!("{USAGE}");

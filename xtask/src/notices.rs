@@ -1,4 +1,4 @@
-//! The license texts of the crates in the WebAssembly module.
+//! The license texts of the crates in a distributed binary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -6,18 +6,18 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::cross::WASM;
 use crate::process::at;
 use crate::root;
 
 /// The beginnings of the names of files that have a license.
 const LICENSE_FILES: [&str; 3] = ["LICEN", "COPYING", "NOTICE"];
 
-/// Returns each distinct license text with the crates that have it. `messages` is the JSON output of a build.
-pub(super) fn of_artifacts(messages: &str) -> Result<String, String> {
+/// Returns each distinct license text with the crates that have it. `messages` is the JSON output of the build of
+/// `binary` for `target`.
+pub(crate) fn of_artifacts(binary: &str, target: &str, messages: &str) -> Result<String, String> {
     let mut crates_by_text = BTreeMap::<String, BTreeSet<String>>::new();
     for message in messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()) {
-        let is_linked = message["filenames"][0].as_str().is_some_and(|file| file.contains(WASM));
+        let is_linked = message["filenames"][0].as_str().is_some_and(|file| file.contains(target));
         let Some(manifest) = message["manifest_path"].as_str().map(Path::new) else { continue };
         let Some(folder) = manifest.parent().filter(|_| is_linked) else { continue };
         if folder.starts_with(root().join("crates")) {
@@ -28,9 +28,8 @@ pub(super) fn of_artifacts(messages: &str) -> Result<String, String> {
             crates_by_text.entry(text).or_default().insert(name.into_owned());
         }
     }
-    let mut notices = "peerchannel.wasm contains these Rust crates, and Rust's standard library \
-                       (MIT OR Apache-2.0).\n"
-        .to_owned();
+    let mut notices =
+        format!("{binary} contains these Rust crates, and Rust's standard library (MIT OR Apache-2.0).\n");
     for (text, crates) in crates_by_text {
         notices += &format!("\n==== {} ====\n\n{text}\n", Vec::from_iter(crates).join(", "));
     }

@@ -71,9 +71,9 @@ pub(crate) fn is_published(package: &Value) -> bool {
 /// Describes each manifest field that the package's registry page would lack.
 fn missing(package: &Value) -> Vec<String> {
     let name = package["name"].as_str().unwrap_or_default();
-    ["description", "license", "readme", "documentation"]
+    ["description", "license", "readme", "documentation", "rust_version", "keywords", "categories"]
         .iter()
-        .filter(|field| package[**field].is_null())
+        .filter(|field| package[**field].is_null() || package[**field].as_array().is_some_and(Vec::is_empty))
         .map(|field| format!("{name}: add `{field}` to its Cargo.toml"))
         .collect()
 }
@@ -104,8 +104,14 @@ mod tests {
     }
 
     #[test]
-    fn missing_description_is_reported() {
-        let package = json!({"name": "a", "license": "MIT", "readme": "README.md", "documentation": "x"});
-        assert_eq!(missing(&package), ["a: add `description` to its Cargo.toml"]);
+    fn missing_and_empty_fields_are_reported() {
+        let package = json!({
+            "name": "a", "license": "MIT", "readme": "README.md", "documentation": "x", "rust_version": "1.95",
+            "keywords": [], "categories": ["x"],
+        });
+        assert_eq!(
+            missing(&package),
+            ["a: add `description` to its Cargo.toml", "a: add `keywords` to its Cargo.toml"]
+        );
     }
 }

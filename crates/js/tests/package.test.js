@@ -14,6 +14,9 @@ const project = mkdtempSync(join(tmpdir(), "peerchannel-project-"));
 after(() => browser.close());
 after(() => rmSync(project, { recursive: true, force: true }));
 
+/** The package of a release, which `cargo xtask dist --check npm` tests in place of a new one. */
+const TARBALL = process.env.PEERCHANNEL_JS_TARBALL;
+
 const MANUAL = readFileSync(join(h.PACKAGE, "../../docs/javascript.md"), "utf8");
 
 function examples(language) {
@@ -49,7 +52,8 @@ function install() {
   return (installed ??= (async () => {
     write("package.json", '{ "type": "module", "private": true }');
     const npm = (...args) => run("npm", "--offline", "--no-update-notifier", ...args);
-    await npm("pack", h.IS_FRESH ? h.PACKAGE : cleanCheckout());
+    if (TARBALL) cpSync(TARBALL, join(project, "peerchannel.tgz"));
+    else await npm("pack", h.IS_FRESH ? h.PACKAGE : cleanCheckout());
     await npm("pack", "--ignore-scripts", join(h.PACKAGE, "node_modules/ws"));
     const tarballs = readdirSync(project).filter((name) => name.endsWith(".tgz"));
     await npm("install", "--no-audit", "--no-fund", ...tarballs);

@@ -1,0 +1,33 @@
+#!/usr/bin/env bash
+# Runs an example with each wheel in a fresh environment. The one for ARM runs in Debian's Python under qemu.
+# shellcheck source=xtask/dist/python.sh
+. "$(dirname "$0")/python.sh"
+
+prepare() {
+    [ "$(uname -m)" = x86_64 ] || fail "this check needs an x86-64 machine"
+    python3 -m venv x86_64
+    for wheel; do
+        if [[ $wheel == *x86_64.whl ]]; then
+            x86_64/bin/pip install --quiet --no-index "$wheel"
+        else
+            mmdebstrap --quiet --variant=extract --architectures=arm64 --include=python3,libgcc-s1 bookworm aarch64
+            x86_64/bin/pip install --quiet --no-index --platform manylinux2014_aarch64 --only-binary :all: \
+                --target aarch64/usr/lib/python3/dist-packages "$wheel"
+        fi
+    done
+}
+
+check() {
+    for wheel; do
+        step "${wheel##*/}"
+        if [[ $wheel == *x86_64.whl ]]; then
+            check_quick_start x86_64/lib/*/site-packages/peerchannel/_native.abi3.so
+            check_example x86_64/bin/python
+        else
+            check_quick_start aarch64/usr/lib/python3/dist-packages/peerchannel/_native.abi3.so
+            check_example qemu-aarch64-static -L aarch64 aarch64/usr/bin/python3
+        fi
+    done
+}
+
+main "$@"

@@ -1,0 +1,52 @@
+//! The `dist` command, which builds the files of a release into one folder, and checks them.
+//!
+//! Established tools do the packaging. The checks are the scripts in `xtask/dist`, which see only the finished files.
+
+mod binary;
+mod plan;
+mod release;
+
+use std::process::Command;
+
+use self::plan::{Artifact, Plan};
+use self::release::Release;
+use crate::{process, root};
+
+/// Runs `cargo xtask dist ARGS`.
+pub(crate) fn run(args: &[&str]) -> Result<(), String> {
+    let plan = Plan::parse(args).map_err(|why| format!("dist: {why}"))?;
+    require_tools(&plan)?;
+    let release = Release::new(plan.profile)?;
+    for artifact in &plan.artifacts {
+        let architectures = plan.architectures_of(*artifact);
+        let files = release.build(*artifact, &architectures)?;
+        // After each artifact, so that the folder is consistent if a later one fails.
+        release.write_lists()?;
+        if plan.is_checked {
+            let mut script = Command::new(root().join(format!("xtask/dist/{}.sh", artifact.name())));
+            process::run(script.args(files).env("BUILD_PROFILE", plan.profile.name()))?;
+            println!("dist: {} passed its check", artifact.name());
+        }
+    }
+    println!("dist: the files are in {}", release.folder().display());
+    Ok(())
+}
+
+/// Fails before the long builds if a program is missing.
+fn require_tools(plan: &Plan) -> Result<(), String> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let is_missing = |tool: &&str| !std::env::split_paths(&path).any(|folder| folder.join(tool).is_file());
+    let tools = plan.artifacts.iter().flat_map(|artifact| Artifact::build_tools(*artifact));
+    let mut missing: Vec<&str> = tools.copied().chain(["shasum"]).collect();
+    if plan.is_checked {
+        missing.extend(plan.artifacts.iter().flat_map(|artifact| artifact.check_tools()));
+    }
+    missing.retain(is_missing);
+    missing.sort_unstable();
+    missing.dedup();
+    if missing.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("dist: install {}; docs/releasing.md says how", missing.join(", ")))
+    }
+}
