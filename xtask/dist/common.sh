@@ -16,6 +16,7 @@ main() {
         return
     fi
     [ "$(id -u)" = 0 ] || fail "this check needs root, for its namespaces"
+    [ "$(uname -m)" = x86_64 ] || fail "this check needs an x86-64 machine"
     scratch=$(mktemp -d)
     trap 'rm -rf --one-file-system "$scratch"' EXIT
     cd "$scratch"
@@ -53,22 +54,16 @@ eventually() {
     done
 }
 
-# emulator FILE: prints the path of the qemu that runs this ELF program, or that of `env` if it needs none.
-emulator() {
-    case "$(uname -m) $(readelf --file-header "$1")" in
-    x86_64*X86-64* | aarch64*AArch64*) command -v env ;;
-    *X86-64*) command -v qemu-x86_64-static ;;
-    *AArch64*) command -v qemu-aarch64-static ;;
-    *) command -v qemu-arm-static ;;
+# select_emulator FILE: sets `emulator` to the qemu that runs this ELF program, or to `env` if it needs none.
+# The processors are those of the Raspberry Pi 3 and 2. qemu's default would accept newer instructions.
+# shellcheck disable=SC2034
+select_emulator() {
+    case "$(readelf --file-header "$1")" in
+    *X86-64*) emulator=$(command -v env) QEMU_CPU= ;;
+    *AArch64*) emulator=$(command -v qemu-aarch64-static) QEMU_CPU=cortex-a53 ;;
+    *) emulator=$(command -v qemu-arm-static) QEMU_CPU=cortex-a7 ;;
     esac
-}
-
-# Fails if a binary has AWS-LC's jitter entropy, which would slow every start. Binaries keep their symbols.
-check_quick_start() {
-    grep -q CRYPTO_sysrand "$1" || fail "$1 has no symbols of AWS-LC"
-    if grep -q jent_read_entropy "$1"; then
-        fail "$1 was built without AWS_LC_SYS_NO_JITTER_ENTROPY"
-    fi
+    export QEMU_CPU
 }
 
 # Writes a mesh password into the file `password`.

@@ -20,7 +20,8 @@ check() {
         step "${package##*/}: its contents"
         rm -rf unpacked
         dpkg-deb --extract "$package" unpacked
-        "$(emulator unpacked/usr/bin/peerchannel)" unpacked/usr/bin/peerchannel --version
+        select_emulator unpacked/usr/bin/peerchannel
+        "$emulator" unpacked/usr/bin/peerchannel --version
         for file in man/man1/peerchannel-archive.1.gz bash-completion/completions/peerchannel \
             zsh/vendor-completions/_peerchannel fish/vendor_completions.d/peerchannel.fish \
             doc/peerchannel/THIRD-PARTY.txt; do
@@ -82,7 +83,7 @@ check_installation() {
     expect ready client probe
     expect peerchannel inside ps -o user:20= -p "$(property MainPID)"
     inside systemd-analyze security --threshold=20 peerchannel | tail -n 1
-    client publish --channel log kept --stored 1
+    client publish -c log kept --stored 1
 }
 
 check_reload() {
@@ -91,6 +92,7 @@ check_reload() {
     pid=$(property MainPID)
     set_password
     inside systemctl reload peerchannel
+    eventually inside journalctl --unit peerchannel --grep "the password was changed"
     expect_history
     expect "$pid" property MainPID
 }
@@ -117,7 +119,7 @@ check_jobs() {
     client archive >archive.log 2>&1 &
     eventually client probe
     inside systemctl start peerchannel
-    client publish --channel jobs job
+    client publish -c jobs job
     eventually test -e $state/started
     inside systemctl stop peerchannel
     [ -e $state/finished ] || fail "the job was killed"

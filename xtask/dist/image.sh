@@ -34,9 +34,10 @@ create_container() {
     mount -t proc proc "$name/proc"
     mount --bind -o ro secrets "$name/run/secrets"
     qemu=()
-    if [[ $(emulator "$name/usr/bin/peerchannel") == *qemu* ]]; then
-        cp "$(emulator "$name/usr/bin/peerchannel")" "$name/qemu"
-        qemu=(/qemu)
+    select_emulator "$name/usr/bin/peerchannel"
+    if [ -n "$QEMU_CPU" ]; then
+        cp "$emulator" "$name/qemu"
+        qemu=(/qemu -cpu "$QEMU_CPU")
     fi
     ip netns add "$name"
     ip -n "$name" link set lo up
@@ -65,6 +66,7 @@ check_cluster() {
     local name command listeners=()
     create_container mqtt-1 "$1"
     create_container mqtt-2 "$1"
+    expect 1777 stat -c %a mqtt-1/tmp
     expect 65532:65532 jq -r .config.User config.json
     expect "$(jq -r '.[0].RepoTags[0] | sub(".*/"; "")' image.json)" jq -r '.services["mqtt-1"].image' compose.json
     grep -qx " *image: $(jq -r '.services["mqtt-1"].image' compose.json)" "$packaging/kubernetes.yaml" ||

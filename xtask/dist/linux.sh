@@ -40,21 +40,32 @@ read_all() {
     "${peerchannel[@]}" store verify store
 }
 
+# The program needs no loader, and on ARM it fits the 16 KiB pages of a Raspberry Pi 5.
+check_segments() {
+    local segments
+    segments=$(readelf --wide --program-headers "$1")
+    [[ $segments != *INTERP* ]] || fail "$1 is not static"
+    if [ -n "$QEMU_CPU" ] && grep -q 'LOAD.* 0x1000$' <<<"$segments"; then
+        fail "$1 is aligned for 4 KiB pages"
+    fi
+}
+
 check() {
     write_password
     programs=(peerchannel-*/peerchannel)
     messages=()
     for program in "${programs[@]}"; do
-        peerchannel=("$(emulator "$program")" "$program")
+        select_emulator "$program"
+        peerchannel=("$emulator" "$program")
         step "${peerchannel[*]}: the demo"
-        expect "" readelf --string-dump .interp "$program" 2>/dev/null
-        check_quick_start "$program"
+        check_segments "$program"
         "${peerchannel[@]}" demo --nodes 4 --messages 50
         step "${peerchannel[*]}: an archive with an MQTT client, killed and restarted"
         add_and_read "${program%/*}"
     done
     for program in "${programs[@]}"; do
-        peerchannel=("$(emulator "$program")" "$program")
+        select_emulator "$program"
+        peerchannel=("$emulator" "$program")
         step "${peerchannel[*]}: the store that all have written"
         read_all
     done

@@ -13,6 +13,14 @@ prepare() {
     environment/bin/pip install --quiet --no-cache-dir "$1"
 }
 
+# Fails if a library has AWS-LC's jitter entropy, which would slow every start.
+check_quick_start() {
+    grep -q CRYPTO_sysrand "$1" || fail "$1 has no symbols of AWS-LC"
+    if grep -q jent_read_entropy "$1"; then
+        fail "$1 was built without AWS_LC_SYS_NO_JITTER_ENTROPY"
+    fi
+}
+
 check() {
     check_quick_start environment/lib/*/site-packages/peerchannel/_native.abi3.so
     check_example environment/bin/python

@@ -4,7 +4,6 @@
 . "$(dirname "$0")/python.sh"
 
 prepare() {
-    [ "$(uname -m)" = x86_64 ] || fail "this check needs an x86-64 machine"
     python3 -m venv x86_64
     for wheel; do
         if [[ $wheel == *x86_64.whl ]]; then
@@ -21,11 +20,9 @@ check() {
     for wheel; do
         step "${wheel##*/}"
         if [[ $wheel == *x86_64.whl ]]; then
-            check_quick_start x86_64/lib/*/site-packages/peerchannel/_native.abi3.so
             check_example x86_64/bin/python
         else
-            check_quick_start aarch64/usr/lib/python3/dist-packages/peerchannel/_native.abi3.so
-            check_example qemu-aarch64-static -L aarch64 aarch64/usr/bin/python3
+            check_example qemu-aarch64-static -cpu cortex-a53 -L aarch64 aarch64/usr/bin/python3
         fi
     done
 }

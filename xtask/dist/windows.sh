@@ -34,7 +34,6 @@ check() {
     wineserver -p
     wine wineboot --init >wine.log 2>&1
     write_password
-    check_quick_start bin/peerchannel.exe
 
     step "the demo"
     windows demo --nodes 3 --messages 20

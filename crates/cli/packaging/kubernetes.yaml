@@ -57,6 +57,7 @@ spec:
             - --mqtt-listen=:1883
             - --mqtt-password-file=/secrets/mqtt-users
           env:
+            - { name: PEERCHANNEL_METRICS, value: ":9464" }
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
           ports:

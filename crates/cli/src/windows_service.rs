@@ -5,6 +5,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -35,6 +36,7 @@ struct Service {
 static SERVICE: OnceLock<Service> = OnceLock::new();
 static LOG_FILE: OnceLock<File> = OnceLock::new();
 static STATUS: OnceLock<ServiceStatusHandle> = OnceLock::new();
+static IS_STOPPING: AtomicBool = AtomicBool::new(false);
 static STOP: Notify = Notify::const_new();
 
 /// Runs `command` as the service, and returns when it has stopped.
@@ -74,9 +76,12 @@ fn run(service: &Service) -> ServiceExitCode {
             return ServiceExitCode::Win32(error.raw_os_error().map_or(OPEN_FAILED, i32::cast_unsigned));
         }
     };
+    std::panic::set_hook(Box::new(|panic| tell(&panic.to_string())));
     report(ServiceState::Running, ServiceExitCode::NO_ERROR);
     match (service.command)() {
         0 => ServiceExitCode::NO_ERROR,
+        // The manager would restart a service that fails while it stops. The log has the error.
+        _ if IS_STOPPING.load(Ordering::Relaxed) => ServiceExitCode::NO_ERROR,
         status => ServiceExitCode::ServiceSpecific(status.into()),
     }
 }
@@ -85,6 +90,7 @@ fn on_control(control: ServiceControl) -> ServiceControlHandlerResult {
     match control {
         ServiceControl::Stop | ServiceControl::Preshutdown => {
             report(ServiceState::StopPending, ServiceExitCode::NO_ERROR);
+            IS_STOPPING.store(true, Ordering::Relaxed);
             STOP.notify_one();
             ServiceControlHandlerResult::NoError
         }

@@ -9,11 +9,12 @@ use crate::text::Text;
 
 const OWNER_ONLY: u32 = 0o600;
 
-/// The delays between attempts to rename a file that another program has open: 2 s in total (a guess).
-const RENAME_DELAYS_MS: [u64; 8] = [5, 15, 30, 50, 100, 300, 500, 1000];
+/// The delays between attempts to rename or delete a file that another program has open: 2 s in total (a guess).
+const RETRY_DELAYS_MS: [u64; 8] = [5, 15, 30, 50, 100, 300, 500, 1000];
 
 /// `ERROR_ACCESS_DENIED`, `ERROR_SHARING_VIOLATION` and `ERROR_LOCK_VIOLATION` of Windows.
 const IN_USE_ON_WINDOWS: [i32; 3] = [5, 32, 33];
+const IN_USE: &[i32] = if cfg!(windows) { &IN_USE_ON_WINDOWS } else { &[] };
 
 /// A small file that is replaced atomically and durably. By default only its owner can read it.
 #[derive(Debug, Clone, Copy)]
@@ -76,8 +77,7 @@ impl<'a> AtomicFile<'a> {
 /// # Errors
 /// That of the last attempt.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    let transient: &[i32] = if cfg!(windows) { &IN_USE_ON_WINDOWS } else { &[] };
-    retry(transient, std::thread::sleep, || fs::rename(from, to))
+    retry(IN_USE, std::thread::sleep, || fs::rename(from, to))
 }
 
 /// Repeats `operation` while it fails with one of the `transient` error codes.
@@ -86,7 +86,7 @@ fn retry(
     mut sleep: impl FnMut(Duration),
     mut operation: impl FnMut() -> io::Result<()>,
 ) -> io::Result<()> {
-    for delay_ms in RENAME_DELAYS_MS {
+    for delay_ms in RETRY_DELAYS_MS {
         match operation() {
             Err(error) if error.raw_os_error().is_some_and(|code| transient.contains(&code)) => {
                 sleep(Duration::from_millis(delay_ms));
@@ -193,7 +193,7 @@ fn restrict_to_owner(path: &Path) -> io::Result<()> {
 }
 
 fn remove_if_exists(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
+    match retry(IN_USE, std::thread::sleep, || fs::remove_file(path)) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }

@@ -85,7 +85,7 @@ impl Release {
         let (file, mut pack) = if target == WINDOWS {
             (format!("{name}.zip"), command("zip", &["--quiet", "--recurse-paths"]))
         } else {
-            (format!("{name}.tar.gz"), command("tar", &["--owner=0", "--group=0", "-czf"]))
+            (format!("{name}.tar.gz"), tar())
         };
         process::run(pack.arg(&file).arg(&name).current_dir(scratch.path()))?;
         self.adopt(&scratch.path().join(file))
@@ -99,6 +99,7 @@ impl Release {
 
         let file = self.folder.join(format!("peerchannel_{}-1_{}.deb", self.version, architecture.debian));
         let mut deb = cargo(&["deb", "--package", "peerchannel-cli", "--locked", "--no-build", "--no-strip"]);
+        deb.arg("--compress-system");
         deb.args(["--target", architecture.musl_target, "--profile", self.profile.name()]);
         if self.profile == Profile::Debug {
             deb.args(["--fast", "--compress-type", "gzip"]);
@@ -112,7 +113,9 @@ impl Release {
         let context = scratch.path().join("context");
         self.binary(architecture.musl_target)?.stage(&context)?;
         // An image without a shell can get a folder only by copying one.
-        fs::create_dir(context.join("empty")).map_err(at(&context))?;
+        for folder in ["empty", "skeleton/tmp"] {
+            fs::create_dir_all(context.join(folder)).map_err(at(&context))?;
+        }
 
         let buildah = |args: &[&str]| {
             let mut buildah = command("buildah", &["--storage-driver", "vfs", "--root"]);
@@ -144,6 +147,8 @@ impl Release {
     }
 
     fn npm(&self) -> Result<PathBuf, String> {
+        // npm would prefer what `js build` has left there to the committed build.
+        remove_folder(&root().join("crates/js/dist"))?;
         self.adopt_output(
             command("npm", &["pack", "--silent", "./crates/js", "--pack-destination"]).current_dir(root()),
         )
@@ -182,10 +187,9 @@ impl Release {
 
 /// Writes the man pages and the completions of `program` into `folder`.
 fn write_manual(program: &Path, folder: &Path) -> Result<(), String> {
-    if folder.exists() {
-        fs::remove_dir_all(folder).map_err(at(folder))?;
-    }
+    remove_folder(folder)?;
     process::run(Command::new(program).args(["man", "--dir"]).arg(folder))?;
+    process::run(command("gzip", &["--best", "--no-name", "--recursive"]).arg(folder))?;
     for shell in ["bash", "zsh", "fish"] {
         let file = folder.join(shell);
         let script = process::output(Command::new(program).args(["completions", shell]))?;
@@ -206,6 +210,21 @@ fn dependencies() -> Result<String, String> {
     let crates: BTreeSet<&str> =
         tree.lines().filter(is_foreign).map(|line| line.trim_end_matches(" (*)")).collect();
     Ok(crates.into_iter().flat_map(|line| [line, "\n"]).collect())
+}
+
+fn remove_folder(folder: &Path) -> Result<(), String> {
+    if folder.exists() { fs::remove_dir_all(folder).map_err(at(folder)) } else { Ok(()) }
+}
+
+/// Returns a command whose next argument is an archive to create, in which every file belongs to root.
+fn tar() -> Command {
+    let mut tar = if cfg!(target_os = "macos") {
+        command("tar", &["--uid", "0", "--gid", "0", "--no-mac-metadata"])
+    } else {
+        command("tar", &["--owner=0", "--group=0"])
+    };
+    tar.arg("-czf");
+    tar
 }
 
 fn command(program: &str, args: &[&str]) -> Command {

@@ -14,6 +14,7 @@ use crate::output::tell;
 use crate::printable::{printable, shell_word};
 
 const NAME: &str = "peerchannel.service";
+const PACKAGED: &str = "/usr/lib/systemd/system/peerchannel.service";
 
 /// A unit file that may not have been written yet.
 pub(super) struct Unit {
@@ -66,7 +67,9 @@ impl Unit {
             return Ok(false);
         }
         let mut steps = vec![&["daemon-reload"][..], &["enable", "--now", NAME]];
-        if is_config_changed && self.is_written() {
+        // `enable --now` would leave the Debian package's service running, whose unit this one overrides.
+        let overrides_package = !self.is_written() && is_root() && Path::new(PACKAGED).exists();
+        if overrides_package || (is_config_changed && self.is_written()) {
             steps.push(&["restart", NAME]);
         }
         if !self.is_written() {
