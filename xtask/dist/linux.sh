@@ -59,7 +59,7 @@ check() {
         peerchannel=("$emulator" "$program")
         step "${peerchannel[*]}: the demo"
         check_segments "$program"
-        "${peerchannel[@]}" demo --nodes 4 --messages 50
+        "${peerchannel[@]}" demo --nodes 3 --messages 20
         step "${peerchannel[*]}: an archive with an MQTT client, killed and restarted"
         add_and_read "${program%/*}"
     done

@@ -91,7 +91,10 @@ mod system {
     pub(super) fn next_error(socket: &UdpSocket) -> io::Result<Option<SocketAddr>> {
         let mut control = nix::cmsg_space!([u64; 32]);
         let flags = MsgFlags::MSG_ERRQUEUE | MsgFlags::MSG_DONTWAIT;
-        let error = recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut [], Some(&mut control), flags)?;
+        // The payload is not needed. Without any buffer, qemu 7 skips the call and leaves `control` invalid.
+        let mut payload = [0];
+        let mut buffers = [io::IoSliceMut::new(&mut payload)];
+        let error = recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut buffers, Some(&mut control), flags)?;
         let is_refusal = error.cmsgs()?.any(|message| match message {
             ControlMessageOwned::Ipv4RecvErr(error, _) | ControlMessageOwned::Ipv6RecvErr(error, _) => {
                 error.ee_errno == Errno::ECONNREFUSED as u32
