@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Number of rows in the table.
-const ROWS: u32 = 9;
+const ROWS: u32 = 8;
 
 /// The port of the archive. The other two members have the next ones.
 const ARCHIVE_PORT: u16 = 4000;
@@ -39,7 +39,7 @@ struct World {
 
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn main() -> Result {
-    let publishers = if std::env::args().any(|argument| argument == "--quick") { 1800 } else { 90_000 };
+    let publishers = if std::env::args().any(|argument| argument == "--quick") { 1600 } else { 80_000 };
     let network = Network::new(1, Conditions::default(), |_, _| Duration::from_millis(1));
     let world = World { network, began: Instant::now(), began_wall: SystemTime::now() };
 

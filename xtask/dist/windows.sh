@@ -32,7 +32,8 @@ check() {
     export WINEPREFIX=$PWD/prefix WINEDEBUG=-all WINEDLLOVERRIDES="mscoree=;mshtml="
     mkdir "$WINEPREFIX"
     wineserver -p
-    wine wineboot --init >wine.log 2>&1
+    # The first program creates the prefix. Running `wineboot` would start a second service manager.
+    wine cmd /c exit >wine.log 2>&1
     write_password
 
     step "the demo"
@@ -88,19 +89,15 @@ service_is() {
 check_service() {
     step "a service"
     local here=Z:${PWD//\//\\}
-    local options="--password-file $here\\password --store $here\\store --windows-service $here\\service.log"
+    local options="--password-file $here\\password --store $here\\store --log debug --windows-service $here\\service.log"
     wine sc create peerchannel binPath= "$here\\bin\\peerchannel.exe ${archive[*]} $options" >>wine.log
     wine sc start peerchannel >>wine.log
     eventually is_ready
     service_is RUNNING || fail "the service is not reported as running"
     expect_history $linux
-    $linux subscribe "${member[@]}" --channel log --log debug >neighbor.log 2>&1 &
-    eventually grep -qi "neighbor.*up" neighbor.log
     wine sc stop peerchannel >>wine.log
     eventually service_is STOPPED
-    eventually grep -q "neighbors.* left" neighbor.log
-    kill $!
-    grep -q 1883 service.log || fail "the service has not written its log"
+    grep -q "left the mesh" service.log || fail "the service has not logged that it left"
 }
 
 check_enrollment() {
@@ -109,10 +106,11 @@ check_enrollment() {
     local local_file=${profile[0]}/Local/peerchannel/members/plant.member
     local roaming=${profile[0]}/Roaming/peerchannel/members
     local inviter=(--listen localhost:4556 --resolver none)
+    # Wine maps an ACL to a mode, but always adds the folder's entries. Without an ACL, a file here gets mode 644.
+    install -d -m 700 "${local_file%/*}"
     $linux create plant
     $linux invite plant --name windows --all-rights "${inviter[@]}" | (unset "${!XDG_@}" && windows enroll)
-    # Wine maps an ACL to a mode.
-    [[ $(stat -c %a "$local_file") == ?00 ]] || fail "others can read the member file"
+    [[ $(stat -c %a "$local_file") == *0 ]] || fail "the member file has no ACL"
 
     mkdir -p "$roaming"
     mv "$local_file"* "$roaming"

@@ -64,7 +64,7 @@ usage: cargo xtask COMMAND
                                  durable publish and replay beside NATS JetStream (needs nats-server),
                                  or the message store beside fjall
   bench cursor [--quick]         the size and the cost of a cursor after a million publishers
-  bench memory [--quick]         the memory of long-running members after 90,000 one-shot publishers
+  bench memory [--quick]         the memory of long-running members after 80,000 one-shot publishers
   bench rights                   what limited rights cost in throughput
   bench one-shot [publish|request|members]... [--calls N] [--archive] [--password] [--command FILE]
                                  500 calls in a row on the default resolver, in network namespaces
