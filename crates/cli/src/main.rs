@@ -48,11 +48,6 @@ use crate::failure::Failure;
 /// The default log filter.
 pub(crate) const LOG_DEFAULT: &str = "warn";
 
-/// musl's allocator has one lock for all threads (docs/performance.md).
-#[cfg(target_env = "musl")]
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 fn main() -> ExitCode {
     let cli = Cli::from_process();
     #[cfg(windows)]
