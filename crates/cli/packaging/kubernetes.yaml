@@ -39,7 +39,7 @@ spec:
       securityContext:
         runAsNonRoot: true
         fsGroup: 65532
-        # Otherwise every start would open the identity file to the group, and the node would refuse it.
+        # Otherwise every start would change the mode of each file in the store.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
       containers:

@@ -6,7 +6,8 @@ use std::fs::File;
 /// can access it and its owner could prevent that with `chmod`.
 ///
 /// Returns `None` for mode 0440 and for files on a read-only mount, because orchestrators such as Kubernetes
-/// provide secrets that way. Always returns `None` for a pipe, and on systems other than Unix.
+/// provide secrets that way. In a Kubernetes pod it also accepts mode 0660, which `fsGroup` gives to the private
+/// files of a volume at every start. Always returns `None` for a pipe, and on systems other than Unix.
 #[must_use]
 pub fn exposed_mode(file: &File) -> Option<u32> {
     #[cfg(unix)]
@@ -18,7 +19,10 @@ pub fn exposed_mode(file: &File) -> Option<u32> {
         let mode = file.metadata().ok().filter(std::fs::Metadata::is_file)?.permissions().mode() & 0o777;
         let is_read_only =
             || fstatvfs(file).is_ok_and(|mount| mount.f_flag.contains(StatVfsMountFlags::RDONLY));
-        (mode & 0o077 != 0 && mode != 0o440 && !is_read_only()).then_some(mode)
+        // The kubelet sets this variable in every container.
+        let is_in_pod = std::env::var_os("KUBERNETES_SERVICE_HOST").is_some();
+        let is_from_orchestrator = mode == 0o440 || (mode == 0o660 && is_in_pod);
+        (mode & 0o077 != 0 && !is_from_orchestrator && !is_read_only()).then_some(mode)
     }
     #[cfg(not(unix))]
     {

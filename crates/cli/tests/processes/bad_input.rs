@@ -146,6 +146,26 @@ fn world_readable_identity_is_refused() {
     check(&["m", "--open", "--identity", key.to_str().unwrap()], 1, &["node.key", "chmod 600"]);
 }
 
+#[cfg(unix)]
+#[test]
+fn identity_that_fs_group_has_opened_to_the_group_is_accepted_only_in_a_pod() {
+    use std::os::unix::fs::PermissionsExt as _;
+    let place = Place::new();
+    let key = place.path("node.key");
+    let path = key.to_str().unwrap();
+    run(peerchannel(["key", "new", path]), "", AT_ONCE).expect(0, &[]);
+    let show = |mode, api_server: Option<&str>| {
+        std::fs::set_permissions(&key, std::fs::Permissions::from_mode(mode)).unwrap();
+        let mut show = peerchannel(["key", "show", path]);
+        show.env_remove("KUBERNETES_SERVICE_HOST");
+        show.envs(api_server.map(|host| ("KUBERNETES_SERVICE_HOST", host)));
+        run(show, "", AT_ONCE)
+    };
+    show(0o660, Some("127.0.0.1")).expect(0, &[]);
+    show(0o664, Some("127.0.0.1")).expect(1, &["chmod 600"]);
+    show(0o660, None).expect(1, &["chmod 600"]);
+}
+
 #[test]
 fn error_for_invalid_identity_file_names_the_file() {
     let place = Place::new();
