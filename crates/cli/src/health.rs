@@ -57,6 +57,10 @@ pub(crate) fn set_stopping() {
 /// Fails with the reason if only a restart can help.
 pub(crate) async fn liveness() -> Result<(), &'static str> {
     let State { phase: Phase::Serving, mesh: Some(mesh) } = state().clone() else { return Ok(()) };
+    liveness_of(&mesh).await
+}
+
+async fn liveness_of(mesh: &Mesh) -> Result<(), &'static str> {
     match timeout(NODE_TIMEOUT, mesh.stats()).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(_)) => Err("the node has left the mesh"),
@@ -79,5 +83,26 @@ pub(crate) async fn readiness() -> Result<(), &'static str> {
 fn notify_systemd() {
     if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
         tracing::warn!(%error, "cannot notify systemd");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::runtime::{Builder, Runtime};
+
+    use super::*;
+
+    #[test]
+    fn node_is_not_live_while_it_is_stuck_or_after_it_has_left() {
+        let runtime = || -> Runtime { Builder::new_current_thread().enable_all().build().unwrap() };
+        let of_node = runtime();
+        let join = Mesh::join("health").open().listen("127.0.0.1:0".parse().unwrap()).resolver("none");
+        let mesh = of_node.block_on(join.into_future()).unwrap();
+
+        // Nothing drives the node's runtime during this call.
+        assert_eq!(runtime().block_on(liveness_of(&mesh)), Err("the node does not respond"));
+        assert_eq!(of_node.block_on(liveness_of(&mesh)), Ok(()));
+        of_node.block_on(mesh.clone().leave());
+        assert_eq!(of_node.block_on(liveness_of(&mesh)), Err("the node has left the mesh"));
     }
 }
