@@ -3,7 +3,7 @@
 # shellcheck source=xtask/dist/common.sh
 . "$(dirname "$0")/common.sh"
 
-# check_example PYTHON...: two instances of the chat example find each other on a LAN, and exchange a line.
+# check_example PYTHON OTHER-PYTHON...: two instances of the chat example find each other on a LAN, and exchange a line.
 check_example() {
     local chat=$repository/crates/python/examples/chat.py
     if ! ip link show lan >/dev/null 2>&1; then
@@ -14,8 +14,8 @@ check_example() {
     fi
     write_password
     rm -f ann.log bob.log
-    repeat_until_heard hello | "$@" "$chat" ann password >ann.log 2>&1 &
-    repeat_until_heard hi | "$@" "$chat" bob password >bob.log 2>&1
+    repeat_until_heard hello | "$1" "$chat" ann password >ann.log 2>&1 &
+    repeat_until_heard hi | "${@:2}" "$chat" bob password >bob.log 2>&1
     wait $!
 }
 

@@ -23,7 +23,7 @@ check_quick_start() {
 
 check() {
     check_quick_start environment/lib/*/site-packages/peerchannel/_native.abi3.so
-    check_example environment/bin/python
+    check_example environment/bin/python environment/bin/python
 }
 
 main "$@"
