@@ -169,6 +169,19 @@ fn unusable_folder_returns_its_specific_error() {
     assert!(file.to_string().ends_with("it must be a folder"), "{file}");
 }
 
+#[cfg(unix)]
+#[test]
+fn store_whose_folder_was_deleted_confirms_no_commit() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(folder.path(), everything());
+    let commit = |sequence| store.commit(&changes([batch(&stream(1, "c"), sequence, 0, &["tea"])]), 0);
+    commit(1).unwrap();
+    fs::remove_dir_all(folder.path()).unwrap();
+    assert!(commit(2).is_err());
+    let _ = store.reopen();
+    assert!(commit(2).is_err());
+}
+
 #[test]
 fn a_crash_while_the_store_is_created_is_harmless() {
     let folder = tempfile::tempdir().unwrap();

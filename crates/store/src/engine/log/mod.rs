@@ -109,8 +109,11 @@ impl Segments {
         self.volume.write(name, range.start, &zeros(range.end - range.start)?)
     }
 
+    /// Makes a segment durable. Fails with `NotFound` if its file was deleted, which writes to it do not notice.
     pub(crate) fn sync(&self, segment: u64) -> io::Result<()> {
-        self.name(segment).map_or(Ok(()), |name| self.volume.sync(name))
+        let Some(name) = self.name(segment) else { return Ok(()) };
+        self.volume.sync(name)?;
+        self.volume.length(name).map(drop)
     }
 
     /// Durably removes everything after a position.

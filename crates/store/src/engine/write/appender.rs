@@ -102,6 +102,9 @@ impl Appender {
         }
         let written = segments.append(at, &records).map(|end| self.preallocate(at, end));
         if let Err(error) = written.and_then(|()| segments.sync(at.segment)) {
+            if error.kind() == std::io::ErrorKind::NotFound {
+                self.seal(at.segment);
+            }
             self.needs_truncation = true;
             // If the repair fails too, the next commit retries it.
             let _ = self.repair();
