@@ -80,6 +80,10 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     retry(IN_USE, std::thread::sleep, || fs::rename(from, to))
 }
 
+pub(crate) fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+}
+
 /// Repeats `operation` while it fails with one of the `transient` error codes.
 fn retry(
     transient: &[i32],

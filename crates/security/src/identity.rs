@@ -47,7 +47,11 @@ pub enum IdentityError {
         source: io::Error,
     },
     /// The file could not be written, for example because of a missing directory, permissions or a full disk.
-    #[error("cannot write {} (its directory must exist and be writable)", path.display())]
+    #[error(
+        "cannot write {} ({})",
+        path.display(),
+        if crate::durable::is_full(source) { "free some disk space" } else { "its directory must exist and be writable" }
+    )]
     Unwritable {
         /// The file.
         path: PathBuf,

@@ -109,6 +109,8 @@ impl IdentityFile {
     /// persisted before this returns, so it is never reused, even after a crash or a clock change.
     /// `wall_clock_ms` counts from 1970.
     ///
+    /// On a full disk, an epoch that is the clock's time is returned without being persisted.
+    ///
     /// Blocks for two fsyncs. Call it once per join.
     ///
     /// # Errors
@@ -122,8 +124,13 @@ impl IdentityFile {
         })?;
         let mut epochs = self.epochs.clone();
         epochs.set(*mesh, epoch);
-        self.write_beside("epochs", &write_epochs(&epochs))
-            .map_err(|source| IdentityError::Unwritable { path, source })?;
+        match self.write_beside("epochs", &write_epochs(&epochs)) {
+            Ok(()) => {}
+            // An archive must be able to start, in order to evict. Unlike the successor of the stored epoch, the
+            // clock's time is not chosen again at the next start.
+            Err(source) if durable::is_full(&source) && epoch.get() == wall_clock_ms => {}
+            Err(source) => return Err(IdentityError::Unwritable { path, source }),
+        }
         self.epochs = epochs;
         Ok(epoch)
     }

@@ -139,14 +139,14 @@ mod full_disk {
     #[test]
     fn archive_can_start_and_evict_messages_on_a_full_disk() {
         let steps = r#"
-            start --store disk/s
+            start --store disk/s --identity disk/key
             for run in 1 2 3 4 5 6 7 8; do
                 pc publish m --channel values --keyed $run --stored 1 "it keeps its segment from emptying"
                 seq -f %3000g 130 | pc publish m --channel c --stored 1
             done
             kill -9 $pid; wait $pid || true
             rm disk/s/reserve; fill
-            start --store disk/s --keep 'c,bytes=100kB'
+            start --store disk/s --identity disk/key --keep 'c,bytes=100kB'
             seq -f %10000g 1 | pc publish m --channel c --stored 1
             "$PC" store verify disk/s
             "$PC" store info disk/s | grep 'none known'
