@@ -26,17 +26,23 @@ enum Phase {
 struct State {
     phase: Phase,
     mesh: Option<Mesh>,
+    needs_store: bool,
 }
 
 /// A process has one state, as it has one metrics recorder.
 fn state() -> MutexGuard<'static, State> {
-    static STATE: Mutex<State> = Mutex::new(State { phase: Phase::Starting, mesh: None });
+    static STATE: Mutex<State> = Mutex::new(State { phase: Phase::Starting, mesh: None, needs_store: false });
     STATE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Makes liveness depend on this node.
 pub(crate) fn observe(mesh: &Mesh) {
     state().mesh = Some(mesh.clone());
+}
+
+/// Makes readiness depend on the node's store, if it has one. Without it, a broker acknowledges nothing.
+pub(crate) fn require_store() {
+    state().needs_store = true;
 }
 
 /// Declares that the command has started everything that it serves.
@@ -56,7 +62,7 @@ pub(crate) fn set_stopping() {
 
 /// Fails with the reason if only a restart can help.
 pub(crate) async fn liveness() -> Result<(), &'static str> {
-    let State { phase: Phase::Serving, mesh: Some(mesh) } = state().clone() else { return Ok(()) };
+    let State { phase: Phase::Serving, mesh: Some(mesh), .. } = state().clone() else { return Ok(()) };
     liveness_of(&mesh).await
 }
 
@@ -70,9 +76,12 @@ async fn liveness_of(mesh: &Mesh) -> Result<(), &'static str> {
 
 /// Fails with the reason if clients should go elsewhere.
 pub(crate) async fn readiness() -> Result<(), &'static str> {
-    let phase = state().phase;
+    let State { phase, mesh, needs_store } = state().clone();
+    let is_store_failing =
+        mesh.and_then(|mesh| mesh.store_status()).is_some_and(|store| store.failure.is_some());
     match phase {
         Phase::Starting => Err("starting"),
+        Phase::Serving if needs_store && is_store_failing => Err("the store cannot be written"),
         Phase::Serving => liveness().await,
         Phase::Stopping => Err("stopping"),
     }

@@ -46,6 +46,7 @@ pub(super) async fn run(args: MqttArgs, settings: &Settings, mut stop: Stop) -> 
     let events = mesh.events();
     session::await_rights(&mesh, |rights| session::has_role(rights, MemberRole::Mqtt)).await;
     let Some(broker) = start(&mesh, plan.options, &mut stop).await? else { return Ok(()) };
+    health::require_store();
     health::set_ready();
     let mut result = tokio::select! {
         () = stop.requested() => Ok(()),
@@ -115,7 +116,13 @@ pub(super) async fn start(
     };
     mesh.leave().await;
     result.map_err(|error| {
-        let advice = match error {
+        let advice = match &error {
+            StartError::Bind { source, .. } if source.kind() == std::io::ErrorKind::AddrNotAvailable => {
+                "; it is not an address of this machine"
+            }
+            StartError::Bind { source, .. } if source.kind() == std::io::ErrorKind::PermissionDenied => {
+                "; a port below 1024 needs root, or the capability CAP_NET_BIND_SERVICE"
+            }
             StartError::Bind { .. } => {
                 "; is another broker running? Stop it, or choose another port in --mqtt-listen or mosquitto.conf"
             }

@@ -171,6 +171,7 @@ fn listener_that_cannot_start_names_the_cause_and_the_remedy() {
             "set them in mosquitto.conf",
         ),
         (&["--mqtt-listen", &taken], 1, "another broker"),
+        (&["--mqtt-listen", "192.0.2.1:1883", "--mqtt-allow-anonymous"], 1, "not an address of this machine"),
         (&["--mqtt-password-file", plain.to_str().unwrap()], 1, "line 1: the password is not hashed"),
     ] {
         run(command(args), "", ONLINE).expect(status, &[text]);

@@ -29,6 +29,20 @@ fn wait_alive_but_not_ready(place: &Place, address: &str, why: &str) {
     wait_for(place, &format!("probe --metrics {address} --live"), 0, "alive");
 }
 
+#[cfg(unix)]
+#[test]
+fn broker_whose_store_fails_is_alive_but_not_ready() {
+    let place = Place::open();
+    let _ann = configure(&place, "m");
+    let broker =
+        start(&place, "mqtt --mqtt-listen 127.0.0.1:0 --store history --metrics 127.0.0.1:0 --log off");
+    let address = metrics_address(&broker);
+    wait_ready(&place, &address);
+    std::fs::remove_dir_all(place.path("history")).unwrap();
+    enter(&place, "pub -c c tea").expect(0, &[]);
+    wait_alive_but_not_ready(&place, &address, "the store cannot be written");
+}
+
 #[test]
 fn every_long_running_command_becomes_ready() {
     let place = Place::open();
