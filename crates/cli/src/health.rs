@@ -111,7 +111,7 @@ mod tests {
         // Nothing drives the node's runtime during this call.
         assert_eq!(runtime().block_on(liveness_of(&mesh)), Err("the node does not respond"));
         assert_eq!(of_node.block_on(liveness_of(&mesh)), Ok(()));
-        of_node.block_on(mesh.clone().leave());
+        of_node.block_on(mesh.leave());
         assert_eq!(of_node.block_on(liveness_of(&mesh)), Err("the node has left the mesh"));
     }
 }
