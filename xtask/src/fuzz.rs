@@ -1,7 +1,7 @@
 //! Coverage-guided fuzzing of the targets in `crates/fuzz/` with libFuzzer.
 //!
 //! Stable Rust is enough: LLVM's instrumentation is enabled with `-C` options, as
-//! `cargo fuzz run --sanitizer none` does. A sanitizer would only help with `unsafe` code, and there is none.
+//! `cargo fuzz run --sanitizer none` does. A sanitizer would only help with `unsafe` code, and the targets have none.
 //! libFuzzer needs a C++ compiler.
 
 use std::fs;

@@ -1,5 +1,5 @@
 // The messages between a program and its Worker, and the commands of the WebAssembly module.
-// `src/command.rs` is the other side of `Command`.
+// `crates/calls/src/command.rs` is the other side of `Command`.
 
 import type { LossReport, LogLevel } from "./values.js";
 
@@ -83,6 +83,7 @@ export type MessageHead = [
   own: boolean,
   history: boolean,
   reliable: boolean,
+  hopsLeft: number | null,
 ];
 
 /** An item and the cursor after it. With neither a message nor a report, it ends the history. */

@@ -7,7 +7,7 @@ extern "C" {
     /// Completes a call. Both arguments are copied.
     pub(crate) fn reply(id: f64, json: &str, payload: &[u8]);
 
-    /// Fails a call with a [`Failure`](crate::failure::Failure) in JSON.
+    /// Fails a call with a [`Failure`](peerchannel_calls::Failure) in JSON.
     pub(crate) fn reject(id: f64, json: &str);
 
     pub(crate) fn log(level: &str, text: &str);

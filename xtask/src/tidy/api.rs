@@ -48,9 +48,10 @@ const NO_PLURALS: [&str; 12] = [
 /// Checks the public items of a library's source file.
 pub(crate) fn check(file: &Source) -> Vec<Finding> {
     let is_library = file.name.starts_with("crates/") && file.name.contains("/src/");
-    let is_program = ["crates/cli/", "crates/examples/", "crates/fuzz/", "crates/js/", "crates/python/"]
-        .iter()
-        .any(|folder| file.name.starts_with(folder));
+    let is_program =
+        ["crates/c/", "crates/cli/", "crates/examples/", "crates/fuzz/", "crates/js/", "crates/python/"]
+            .iter()
+            .any(|folder| file.name.starts_with(folder));
     if !is_library || is_program || file.name.contains("/generated/") || !file.name.ends_with(".rs") {
         return Vec::new();
     }

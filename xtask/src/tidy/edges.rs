@@ -125,8 +125,20 @@ const TABLE: &[Allowed] = &[
         never: &["quinn"],
     },
     Allowed {
+        package: "peerchannel-calls",
+        normal: &["peerchannel", "peerchannel-runtime", "peerchannel-work"],
+        dev: &[],
+        never: &["quinn"],
+    },
+    Allowed {
         package: "peerchannel-js",
-        normal: &["peerchannel", "peerchannel-runtime"],
+        normal: &["peerchannel-calls", "peerchannel-runtime"],
+        dev: &[],
+        never: &["quinn"],
+    },
+    Allowed {
+        package: "peerchannel-c",
+        normal: &["peerchannel", "peerchannel-calls"],
         dev: &[],
         never: &["quinn"],
     },

@@ -69,7 +69,7 @@ const WORDS: &[Words] = &[
         advice: "it panics in a browser: use `peerchannel_runtime::time`",
         applies: |name| {
             let in_crate = |folder| name.starts_with(&format!("crates/{folder}/src/"));
-            ["transport", "nat", "resolver", "peerchannel", "js"].into_iter().any(in_crate)
+            ["transport", "nat", "resolver", "peerchannel", "calls", "js"].into_iter().any(in_crate)
                 && !NATIVE_ONLY.iter().any(|part| name.contains(part))
         },
         words: &["SystemTime::now", "std::time::Instant"],

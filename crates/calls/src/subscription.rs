@@ -1,21 +1,21 @@
-//! Subscriptions to messages and events, which JavaScript reads in batches.
+//! Subscriptions to messages and events, which are read in batches.
 
 use std::future::ready;
 use std::iter;
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use peerchannel::error::Left;
 use peerchannel::membership::Events;
-use peerchannel::{History, Incoming, Subscription};
-use serde::{Deserialize, Serialize};
+use peerchannel::{History, Incoming, Mesh, Subscription};
+use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::Mutex;
 
-use crate::calls::Reply;
 use crate::command::Millis;
 use crate::failure::Failure;
-use crate::objects::{self, Id};
-use crate::values::{self, MessageHead};
+use crate::reply::Reply;
+use crate::values::{self, MessageHeads};
 
 /// Maximum number of items in a batch. It makes the cost of a `postMessage` negligible.
 const BATCH_ITEMS_MAX: usize = 1024;
@@ -23,8 +23,8 @@ const BATCH_ITEMS_MAX: usize = 1024;
 /// The size at which a batch ends, including its cursors. The page decodes this much within a frame.
 const BATCH_BYTES_MAX: usize = 512 << 10;
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct Options {
     /// A channel's name, or a pattern.
     channels: String,
@@ -36,9 +36,10 @@ pub(crate) struct Options {
     lossless: bool,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 enum Start {
+    #[default]
     Live,
     Last(u32),
     Age(Millis),
@@ -47,28 +48,18 @@ enum Start {
     Latest,
 }
 
-struct Reader {
+pub(crate) struct Reader {
     subscription: Subscription,
     is_in_history: bool,
     tracks_cursor: bool,
-}
-
-/// An item of a batch, and the cursor after it. It is the end of the history if it has neither a message nor
-/// a report.
-#[derive(Default, Serialize)]
-struct Entry<'a> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    message: Option<MessageHead<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    report: Option<Value>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    cursor: Option<String>,
+    // The sizes of the last batch, which the next probably has too.
+    json_bytes: usize,
+    payload_bytes: usize,
 }
 
 impl Options {
-    /// Makes a subscription the object `id`.
-    pub(crate) async fn subscribe(self, id: Id) -> Result<(), Failure> {
-        let mesh = objects::mesh()?;
+    /// Makes a subscription the call's object.
+    pub(crate) async fn subscribe(self, mesh: &Mesh) -> Result<Reply, Failure> {
         let live = if self.is_pattern {
             mesh.subscribe_matching(&self.channels).map_err(Failure::invalid)?
         } else {
@@ -88,9 +79,14 @@ impl Options {
             }
             (None, Start::Latest) => live.history(History::Latest).await?,
         };
-        let reader = Reader { subscription, is_in_history: true, tracks_cursor: self.tracks_cursor };
-        objects::insert(id, Mutex::new(reader));
-        Ok(())
+        let reader = Reader {
+            subscription,
+            is_in_history: true,
+            tracks_cursor: self.tracks_cursor,
+            json_bytes: 0,
+            payload_bytes: 0,
+        };
+        Ok(Reply::of_object(Mutex::new(reader)))
     }
 }
 
@@ -118,27 +114,36 @@ impl Reader {
     }
 }
 
-/// Waits for an item, and returns it with those that are ready behind it. The JSON is an array of [`Entry`],
-/// and the payload has the key and the payload of each message.
-pub(crate) async fn read_messages(id: Id) -> Result<Reply, Failure> {
-    let reader = objects::find::<Mutex<Reader>>(id)?;
+/// Waits for an item, and returns it with those that are ready behind it. Each entry of the JSON array has a
+/// `message` or a `report`, or else ends the history, and may have the `cursor` after it. The payload has the key
+/// and the payload of each message.
+pub(crate) async fn read_messages(reader: Arc<Mutex<Reader>>) -> Result<Reply, Failure> {
     let mut reader = reader.lock().await;
-    let (mut json, mut payload) = (Vec::new(), Vec::new());
     let mut item = reader.next().await?;
+    let mut json = Vec::with_capacity(reader.json_bytes);
+    let mut payload = Vec::with_capacity(reader.payload_bytes);
+    let mut heads = MessageHeads::default();
     for count in 1.. {
-        let cursor = reader.tracks_cursor.then(|| reader.subscription.cursor()).flatten();
-        let mut entry = Entry { cursor: cursor.map(|cursor| cursor.to_string()), ..Entry::default() };
+        json.extend_from_slice(if count == 1 { b"[{" } else { b",{" });
         match &item {
             Some(Incoming::Message(message)) => {
                 payload.extend_from_slice(&message.key);
                 payload.extend_from_slice(&message.payload);
-                entry.message = Some(MessageHead::of(message));
+                json.extend_from_slice(b"\"message\":");
+                heads.write(message, &mut json).map_err(Failure::invalid)?;
             }
-            Some(report) => entry.report = Some(values::loss_report(report)),
+            Some(report) => json.extend(format!("\"report\":{}", values::loss_report(report)).bytes()),
             None => {}
         }
-        json.push(if count == 1 { b'[' } else { b',' });
-        serde_json::to_writer(&mut json, &entry).map_err(Failure::invalid)?;
+        if reader.tracks_cursor
+            && let Some(cursor) = reader.subscription.cursor()
+        {
+            let separator = if item.is_some() { "," } else { "" };
+            json.extend_from_slice(
+                format!("{separator}\"cursor\":{}", Value::from(cursor.to_string())).as_bytes(),
+            );
+        }
+        json.push(b'}');
         if count == BATCH_ITEMS_MAX || json.len() + payload.len() >= BATCH_BYTES_MAX {
             break;
         }
@@ -146,18 +151,18 @@ pub(crate) async fn read_messages(id: Id) -> Result<Reply, Failure> {
         item = next;
     }
     json.push(b']');
-    Ok(Reply { json: String::from_utf8(json).map_err(Failure::invalid)?, payload: payload.into() })
+    reader.json_bytes = json.len().min(BATCH_BYTES_MAX);
+    reader.payload_bytes = payload.len().min(BATCH_BYTES_MAX);
+    Ok(Reply::new(String::from_utf8(json).map_err(Failure::invalid)?, payload.into()))
 }
 
-/// Makes a subscription to events the object `id`.
-pub(crate) fn events(id: Id) -> Result<(), Failure> {
-    objects::insert(id, Mutex::new(objects::mesh()?.events()));
-    Ok(())
+/// Makes a subscription to events the call's object.
+pub(crate) fn events(mesh: &Mesh) -> Reply {
+    Reply::of_object(Mutex::new(mesh.events()))
 }
 
 /// Waits for an event, and returns it with those that are ready behind it.
-pub(crate) async fn read_events(id: Id) -> Result<Value, Failure> {
-    let events = objects::find::<Mutex<Events>>(id)?;
+pub(crate) async fn read_events(events: Arc<Mutex<Events>>) -> Result<Value, Failure> {
     let mut events = events.lock().await;
     let first = events.next().await.ok_or(Left)?;
     let batch = iter::once(first).chain(iter::from_fn(|| events.try_next()));

@@ -1,4 +1,4 @@
-//! The conversion of the library's errors to the classes of `lib/errors.ts`.
+//! The conversion of the library's errors to the classes that docs/c.md lists.
 
 use std::fmt::Display;
 
@@ -8,12 +8,13 @@ use peerchannel::error::{
 };
 use serde_json::{Value, json};
 
-/// A JavaScript error: its class, its message and any further properties.
+/// The error of a call: its class, its message and any further properties.
 #[derive(Debug)]
-pub(crate) struct Failure(Value);
+pub struct Failure(Value);
 
 impl Failure {
-    pub(crate) fn new(class: &str, message: impl Display) -> Self {
+    /// Creates an error without further properties.
+    pub fn new(class: &str, message: impl Display) -> Self {
         Self(json!({ "class": class, "message": message.to_string() }))
     }
 
@@ -22,12 +23,14 @@ impl Failure {
         Self::new("TypeError", message)
     }
 
-    fn with(mut self, property: &str, value: impl Into<Value>) -> Self {
+    pub(crate) fn with(mut self, property: &str, value: impl Into<Value>) -> Self {
         self.0[property] = value.into();
         self
     }
 
-    pub(crate) fn to_json(&self) -> String {
+    /// Returns the error as a JSON object.
+    #[must_use]
+    pub fn to_json(&self) -> String {
         self.0.to_string()
     }
 }

@@ -1,21 +1,22 @@
 //! Outgoing requests, and the serving of incoming ones.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel::error::{Left, RequestError};
 use peerchannel::request::{IncomingRequest, REQUEST_MAX, Requests};
-use peerchannel::{Bytes, NodeId};
+use peerchannel::{Bytes, Mesh, NodeId};
 use peerchannel_runtime::time::{Instant, timeout};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::Mutex;
 
-use crate::calls::Reply;
 use crate::command::Millis;
 use crate::failure::Failure;
-use crate::objects::{self, Id};
+use crate::reply::Reply;
 
 #[derive(Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub(crate) struct Options {
     channel: String,
     /// A node id, or `None` for any member that serves the channel.
@@ -24,9 +25,16 @@ pub(crate) struct Options {
     timeout: Millis,
 }
 
+impl Default for Options {
+    fn default() -> Self {
+        Self { channel: String::new(), to: None, failover: true, timeout: Millis(Duration::from_secs(10)) }
+    }
+}
+
 impl Options {
-    pub(crate) async fn request(self, payload: Bytes) -> Result<Reply, Failure> {
-        let (mesh, limit, began) = (objects::mesh()?, Duration::from(self.timeout), Instant::now());
+    pub(crate) async fn request(self, mesh: &Mesh, payload: Bytes) -> Result<Reply, Failure> {
+        let limit = Duration::from(self.timeout);
+        let began = Instant::now();
         let channel = mesh.try_channel(&self.channel).map_err(Failure::invalid)?;
         let to = self.to.map(|to| to.parse::<NodeId>()).transpose().map_err(Failure::invalid)?;
         // A request right after joining waits for the first member list.
@@ -40,33 +48,35 @@ impl Options {
             request.await.map(|reply| (reply.from, reply.body))
         };
         match result {
-            Ok((from, payload)) => Ok(Reply { json: json!(from.to_string()).to_string(), payload }),
+            Ok((from, payload)) => Ok(Reply::new(json!(from.to_string()).to_string(), payload)),
             Err(RequestError::TimedOut(_)) => Err(RequestError::TimedOut(limit).into()),
             Err(error) => Err(error.into()),
         }
     }
 }
 
-/// Makes the requests of a channel the object `id`.
-pub(crate) fn serve(id: Id, channel: &str, concurrency: usize) -> Result<(), Failure> {
-    let channel = objects::mesh()?.try_channel(channel).map_err(Failure::invalid)?;
-    objects::insert(id, Mutex::new(channel.requests().concurrency(concurrency)));
-    Ok(())
+/// Makes the requests of a channel the call's object.
+pub(crate) fn serve(mesh: &Mesh, channel: &str, concurrency: usize) -> Result<Reply, Failure> {
+    let channel = mesh.try_channel(channel).map_err(Failure::invalid)?;
+    if concurrency == 0 {
+        return Err(Failure::invalid("the concurrency must be at least 1"));
+    }
+    Ok(Reply::of_object(Mutex::new(channel.requests().concurrency(concurrency))))
 }
 
-/// Waits for a request, which becomes the object `id`.
-pub(crate) async fn accept(id: Id, server: Id) -> Result<Reply, Failure> {
-    let request = objects::find::<Mutex<Requests>>(server)?.lock().await.next().await.ok_or(Left)?;
+/// Waits for a request, which becomes the call's object.
+pub(crate) async fn accept(server: Arc<Mutex<Requests>>) -> Result<Reply, Failure> {
+    let request = server.lock().await.next().await.ok_or(Left)?;
     let json = json!({ "sender": request.from.to_string(), "senderName": request.name.as_str() }).to_string();
-    let payload = request.payload.clone();
-    objects::insert(id, Mutex::new(Some(request)));
-    Ok(Reply { json, payload })
+    Ok(Reply::new(json, request.payload.clone()).with_object(Mutex::new(Some(request))))
 }
 
 /// Sends the reply to a request, or the reason for its failure.
-pub(crate) async fn answer(id: Id, result: Result<Bytes, String>) -> Result<(), Failure> {
-    let request = objects::find::<Mutex<Option<IncomingRequest>>>(id)?.lock().await.take().ok_or(Left)?;
-    objects::remove(id);
+pub(crate) async fn answer(
+    request: Arc<Mutex<Option<IncomingRequest>>>,
+    result: Result<Bytes, String>,
+) -> Result<(), Failure> {
+    let request = request.lock().await.take().ok_or(Left)?;
     // An error means that the requester has given up, which the server cannot remedy.
     let _ = match result {
         Ok(reply) if reply.len() > REQUEST_MAX => {

@@ -1,5 +1,8 @@
 //! Joining a mesh.
 
+#[cfg(not(target_family = "wasm"))]
+mod native;
+
 use peerchannel::error::JoinError;
 use peerchannel::membership::MeshName;
 use peerchannel::options::WebSocketUrl;
@@ -8,16 +11,16 @@ use peerchannel::{Config, Mesh};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::dispatcher::Dispatcher;
 use crate::failure::Failure;
-use crate::objects::{self, MESH};
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct Options {
     /// A mesh name or a ticket.
     mesh: String,
-    seed: [u8; 32],
-    name: String,
+    seed: Option<[u8; 32]>,
+    name: Option<String>,
     password: Option<String>,
     allow_weak_password: bool,
     open: bool,
@@ -29,22 +32,31 @@ pub(crate) struct Options {
     selective: bool,
     queue_bytes: Option<usize>,
     queue_items: Option<usize>,
+    #[cfg(not(target_family = "wasm"))]
+    native: native::Options,
 }
 
 impl Options {
-    pub(crate) async fn join(self) -> Result<Value, Failure> {
+    pub(crate) async fn join(self, node: &Dispatcher) -> Result<Value, Failure> {
         let mut config = Config::default();
-        config.mesh.intermittent = true;
+        config.mesh.intermittent = cfg!(target_family = "wasm");
         config.mesh.selective = self.selective;
         config.subscription_bytes = self.queue_bytes.unwrap_or(config.subscription_bytes);
         config.subscription_items = self.queue_items.unwrap_or(config.subscription_items);
         let member = self.member()?;
         let mut join = Mesh::join(self.mesh).config(config).echo(self.echo);
-        join = match member {
-            Some(credential) => join.member(credential),
-            None => join.name(self.name),
-        };
-        join = join.identity_key(Identity::from_seed(&self.seed));
+        #[cfg(not(target_family = "wasm"))]
+        {
+            join = self.native.apply(join).await?;
+        }
+        if let Some(credential) = member {
+            join = join.member(credential);
+        } else if let Some(name) = self.name {
+            join = join.name(name);
+        }
+        if let Some(seed) = self.seed {
+            join = join.identity_key(Identity::from_seed(&seed));
+        }
         // A remembered URL may be another spelling of a given one.
         let canonical = |uri: String| uri.parse::<WebSocketUrl>().map_or(uri, |url| url.to_string());
         let mut resolvers = Vec::new();
@@ -68,11 +80,12 @@ impl Options {
             "meshName": mesh.mesh_name().as_str(),
             "name": mesh.name().as_str(),
             "nodeId": mesh.node_id().to_string(),
+            "localAddress": mesh.local_address().to_string(),
             "rights": mesh.rights().to_string(),
             "sealedChannels": mesh.sealed_channels().iter().map(ToString::to_string).collect::<Vec<_>>(),
             "credential": credential(&mesh),
         });
-        objects::insert(MESH, mesh);
+        node.set_mesh(mesh)?;
         Ok(joined)
     }
 

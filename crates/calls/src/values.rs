@@ -1,53 +1,55 @@
-//! The JSON form of the library's values, which `lib/values.ts` describes.
+//! The JSON form of the library's values.
 
 use std::time::UNIX_EPOCH;
 
 use data_encoding::HEXLOWER;
 use peerchannel::channel::Lane;
 use peerchannel::diagnostics::{MeshStats, NeighborInfo, ResolverInfo, Status, neighbor_loss_text};
-use peerchannel::membership::{MemberInfo, MemberLoss, MemberStatus};
+use peerchannel::membership::{MemberInfo, MemberLoss, MemberName, MemberStatus};
 use peerchannel::security::{Refusal, TicketRefusal};
-use peerchannel::{Incoming, MeshEvent, Message};
-use serde::Serialize;
+use peerchannel::{ChannelName, Epoch, Incoming, MeshEvent, Message, NodeId};
 use serde_json::{Value, json};
 
-/// A message without the bytes of its key and payload. It is an array, which is smaller and faster to parse
-/// than an object; `lib/protocol.ts` names the elements.
-#[derive(Serialize)]
-pub(crate) struct MessageHead<'a>(
-    &'a str,
-    String,
-    &'a str,
-    u64,
-    u64,
-    u64,
-    usize,
-    usize,
-    Option<&'a str>,
-    Vec<(&'a str, &'a str)>,
-    bool,
-    bool,
-    bool,
-);
+/// Writes messages without the bytes of their key and payload. Each is an array, which is smaller and faster to
+/// parse than an object; docs/c.md names the elements.
+#[derive(Default)]
+pub(crate) struct MessageHeads {
+    /// The stream of the last message, which the next usually shares.
+    stream: Option<(ChannelName, NodeId, MemberName, Epoch)>,
+    /// The array up to its sequence number, for that stream.
+    prefix: Vec<u8>,
+}
 
-impl<'a> MessageHead<'a> {
-    pub(crate) fn of(message: &'a Message) -> Self {
+impl MessageHeads {
+    pub(crate) fn write(&mut self, message: &Message, json: &mut Vec<u8>) -> serde_json::Result<()> {
+        let Message { channel, from, name, epoch, .. } = message;
+        let last = self.stream.as_ref().map(|(channel, from, name, epoch)| (channel, from, name, epoch));
+        if last != Some((channel, from, name, epoch)) {
+            let sender = HEXLOWER.encode(from.as_bytes()); // as `to_string`, but faster
+            self.prefix = serde_json::to_vec(&(channel.as_str(), sender, name.as_str(), epoch.get()))?;
+            self.prefix.pop();
+            self.stream = Some((channel.clone(), *from, name.clone(), *epoch));
+        }
+        json.extend_from_slice(&self.prefix);
+
         let published = message.published.duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self(
-            message.channel.as_str(),
-            HEXLOWER.encode(message.from.as_bytes()), // as `to_string`, but faster
-            message.name.as_str(),
-            message.epoch.get(),
+        let rest = (
             message.sequence.get(),
-            published.as_millis().try_into().unwrap_or(0),
+            u64::try_from(published.as_millis()).unwrap_or(0),
             message.key.len(),
             message.payload.len(),
             message.id(),
-            message.headers.iter().collect(),
+            message.headers.iter().collect::<Vec<_>>(),
             message.own,
             message.history,
             message.lane == Lane::Reliable,
-        )
+            message.hops_left,
+        );
+        // A comma in place of its opening bracket joins it to the prefix.
+        let bracket = json.len();
+        serde_json::to_writer(&mut *json, &rest)?;
+        json[bracket] = b',';
+        Ok(())
     }
 }
 

@@ -1,0 +1,71 @@
+/* Peer Channel: serverless messaging between processes.
+ *
+ * A program opens a node, and makes calls. A call has a command in JSON and a payload, and gets one reply.
+ * The page "C" of the manual lists the commands.
+ *
+ * Handles are positive, and are never reused. The library keeps none of the caller's pointers, and makes no
+ * callbacks. Any thread may call any function, but a child of fork() may not use its parent's nodes.
+ */
+#ifndef PEERCHANNEL_H
+#define PEERCHANNEL_H
+
+#include <stddef.h>
+#include <stdint.h>
+
+#ifdef __cplusplus
+extern "C" {
+#endif
+
+/* Functions return a handle or PC_OK, or else one of the negative values. */
+enum pc_status {
+    PC_OK = 0,
+    PC_FAILED = -1,           /* The command failed. Its reply is the error. */
+    PC_TIMEOUT = -2,          /* The timeout has passed. The call continues. */
+    PC_BUFFER_TOO_SMALL = -3, /* The lengths are set. Call pc_wait again with a larger buffer. */
+    PC_STALE_HANDLE = -4,     /* The node is closed, or the call is released or belongs to another node. */
+    PC_NULL_POINTER = -5,     /* A required pointer is null. */
+    PC_INVALID_UTF8 = -6,     /* The command is not valid UTF-8. */
+    PC_INTERNAL = -7          /* The library failed, and has written the cause to stderr. */
+};
+
+/* A timeout without a limit. With 0, a function does not wait. */
+#define PC_FOREVER (-1)
+
+/* The parts of a reply, which needs a buffer of json + 1 + payload bytes. */
+typedef struct pc_lengths {
+    size_t json; /* without the NUL */
+    size_t payload;
+} pc_lengths;
+
+/* Creates a node with its own threads, and returns its handle. Its first command is "join". */
+int64_t pc_open(void);
+
+/* Starts a call, and returns its handle, which you must release. This function does not wait.
+ * The command ends with a NUL. The payload may be null if its length is 0.
+ * A publish with "receipt":false that succeeds at once returns PC_OK instead of a handle. */
+int64_t pc_call(int64_t node, const char *command, const void *payload, size_t payload_length);
+
+/* Waits for a call, and copies its reply into the buffer: JSON text, a NUL, and the payload.
+ * The reply can be read again until the call is released. The buffer may be null if its capacity is 0. */
+int64_t pc_wait(int64_t node, int64_t call, int32_t timeout_ms, void *buffer, size_t capacity,
+                pc_lengths *lengths);
+
+/* Waits until a call finishes for which pc_wait has returned PC_TIMEOUT, and returns its handle once.
+ * With it, one thread can serve many calls. */
+int64_t pc_next(int64_t node, int32_t timeout_ms);
+
+/* Cancels a call if it is running, and frees its reply and the object that it created. */
+int64_t pc_release(int64_t node, int64_t call);
+
+/* Releases all calls, leaves the mesh within 2 s, and stops the node's threads.
+ * Threads that wait for the node get PC_STALE_HANDLE. */
+int64_t pc_close(int64_t node);
+
+/* Returns a static text that describes a status. */
+const char *pc_status_text(int64_t status);
+
+#ifdef __cplusplus
+}
+#endif
+
+#endif

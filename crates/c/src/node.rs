@@ -1,0 +1,134 @@
+//! The open nodes of this process, each with its own threads.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
+use std::panic::AssertUnwindSafe;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use peerchannel::Bytes;
+use peerchannel_calls::{Dispatcher, Failure, Id, Started};
+use tokio::runtime::{Builder, Handle, Runtime};
+
+use crate::lock;
+use crate::replies::Replies;
+use crate::status::Status;
+
+/// Maximum number of a node's worker threads (a guess).
+const WORKERS_MAX: usize = 4;
+
+/// How long closing waits for blocking work, such as the lookup of a host name.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+
+static NODES: Mutex<BTreeMap<Id, (Arc<Node>, Runtime)>> = Mutex::new(BTreeMap::new());
+
+/// Nodes and calls share one counter, so no handle is ever valid for two things.
+fn new_id() -> Id {
+    static NEXT: AtomicU64 = AtomicU64::new(1);
+    NEXT.fetch_add(1, Ordering::Relaxed)
+}
+
+pub(crate) struct Node {
+    process: u32,
+    runtime: Handle,
+    dispatcher: Arc<Dispatcher>,
+    replies: Arc<Replies>,
+}
+
+impl Node {
+    pub(crate) fn open() -> Result<Id, Status> {
+        crate::log::start();
+        // One core is left to the program.
+        let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        let mut builder = Builder::new_multi_thread();
+        builder.worker_threads((cores - 1).clamp(1, WORKERS_MAX)).thread_name("peerchannel");
+        let runtime = builder.enable_all().build().map_err(|error| {
+            tracing::error!("cannot start the network threads: {error}");
+            Status::Internal
+        })?;
+        let node = Self {
+            process: std::process::id(),
+            runtime: runtime.handle().clone(),
+            dispatcher: Arc::default(),
+            replies: Arc::default(),
+        };
+        let id = new_id();
+        lock(&NODES).insert(id, (Arc::new(node), runtime));
+        Ok(id)
+    }
+
+    pub(crate) fn find(id: Id) -> Result<Arc<Self>, Status> {
+        lock(&NODES).get(&id).map(|(node, _)| node.clone()).ok_or(Status::StaleHandle)
+    }
+
+    pub(crate) fn close(id: Id) -> Result<(), Status> {
+        // A child of `fork` has none of the node's threads, but may inherit an exit handler that closes it.
+        if Self::find(id)?.process != std::process::id() {
+            return Err(Status::StaleHandle);
+        }
+        let (node, runtime) = lock(&NODES).remove(&id).ok_or(Status::StaleHandle)?;
+        node.replies.close();
+        // The caller may be an exit handler, whose thread cannot run a runtime any more.
+        let closing = std::thread::spawn(move || {
+            let lost = runtime.block_on(async move { node.dispatcher.close().await });
+            if lost > 0 {
+                tracing::warn!("left the mesh with {lost} messages that no other member has confirmed");
+            }
+            runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+        });
+        closing.join().map_err(|_| Status::Internal)
+    }
+
+    /// Starts a call on this thread, so that calls begin in order, and most publishes need no other thread.
+    /// Returns its id, or 0 if it has left nothing to read.
+    pub(crate) fn call(&self, command: &str, payload: Bytes) -> Result<Id, Status> {
+        let id = new_id();
+        self.within_runtime(|| match self.dispatcher.call(id, command, payload) {
+            Started::Published => 0,
+            started => self.run(id, started),
+        })
+    }
+
+    pub(crate) fn release(&self, call: Id) -> Result<(), Status> {
+        self.replies.remove(call)?;
+        self.within_runtime(|| self.dispatcher.release(call))
+    }
+
+    pub(crate) fn replies(&self) -> &Replies {
+        &self.replies
+    }
+
+    fn run(&self, id: Id, call: Started) -> Id {
+        let panicked =
+            |_| Some(Err(Failure::new("Error", "the library panicked, and has written why to stderr")));
+        let call = AssertUnwindSafe(call.result()).catch_unwind();
+        let mut call = Box::pin(call.map(move |result| result.unwrap_or_else(panicked)));
+        if let Some(result) = call.as_mut().now_or_never() {
+            self.replies.insert(id, result.map(Into::into));
+            return id;
+        }
+        self.replies.insert(id, None);
+        let replies = self.replies.clone();
+        // The task ends when the call is released.
+        self.runtime.spawn(async move {
+            if let Some(result) = call.await {
+                replies.finish(id, result.into());
+            }
+        });
+        id
+    }
+
+    fn within_runtime<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T, Status> {
+        let work = || {
+            let _context = self.runtime.enter();
+            work()
+        };
+        // Exit handlers and the destructors of C++ statics run after the thread's own variables are gone.
+        if Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed()) {
+            return std::thread::scope(|scope| scope.spawn(work).join()).map_err(|_| Status::Internal);
+        }
+        Ok(work())
+    }
+}
