@@ -45,9 +45,10 @@ expect() {
     [ "${output//$'\r'/}" = "$1" ] || fail "\`${*:2}\` printed \"$output\" instead of \"$1\""
 }
 
-# eventually COMMAND...: the command succeeds within two minutes.
+# eventually COMMAND...: the command succeeds within `wait_seconds`.
+wait_seconds=120
 eventually() {
-    local deadline=$((SECONDS + 120))
+    local deadline=$((SECONDS + wait_seconds))
     until "$@" >/dev/null 2>&1; do
         ((SECONDS < deadline)) || fail "\`$*\` did not succeed in time"
         sleep 0.3

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::process::{self, cargo, cargo_here, target_dir};
-use crate::{performance, python, root};
+use crate::{bindings, performance, python, root};
 
 /// The feature names of the compared systems that can be left out of the build.
 const OPTIONAL: [&str; 3] = ["iroh", "gossipsub", "zenoh"];
@@ -30,7 +30,8 @@ pub(crate) fn run(typed: &[&str]) -> Result<(), String> {
     let (section, mut command) = match args.as_slice() {
         ["wire", rest @ ..] => return process::run(cargo(&bench("wire")).args(rest)),
         [
-            name @ ("cursor" | "durable" | "idle" | "memory" | "mqtt" | "one-shot" | "python" | "rights"),
+            name @ ("cursor" | "dotnet" | "durable" | "idle" | "memory" | "mqtt" | "one-shot" | "python"
+            | "rights"),
             ..,
         ] if record => {
             return Err(format!("`bench {name}` prints its table: leave --record out"));
@@ -50,6 +51,7 @@ pub(crate) fn run(typed: &[&str]) -> Result<(), String> {
             return process::run(command.args(rest));
         }
         ["one-shot", rest @ ..] => return one_shot::run(rest),
+        ["dotnet", rest @ ..] => return bindings::bench(rest),
         ["python", rest @ ..] => return python::bench(rest),
         ["durable", rest @ ..] => {
             let mut command = cargo(&["run", "--release", "--manifest-path", "benches/durable/Cargo.toml"]);

@@ -6,11 +6,11 @@ mod binary;
 mod plan;
 mod release;
 
-use std::process::Command;
-
+pub(crate) use self::binary::NOTICES;
 use self::plan::{Artifact, Plan};
 use self::release::Release;
-use crate::{process, root};
+pub(crate) use self::release::tar;
+use crate::{bindings, process, root};
 
 /// Runs `cargo xtask dist ARGS`.
 pub(crate) fn run(args: &[&str]) -> Result<(), String> {
@@ -23,7 +23,10 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
         // After each artifact, so that the folder is consistent if a later one fails.
         release.write_lists()?;
         if plan.is_checked {
-            let mut script = Command::new(root().join(format!("xtask/dist/{}.sh", artifact.name())));
+            let mut script = bindings::offline(root().join(format!("xtask/dist/{}.sh", artifact.name())));
+            if matches!(artifact, Artifact::C | Artifact::Nuget) {
+                script.env("PEERCHANNEL", release.runnable()?);
+            }
             process::run(script.args(files).env("BUILD_PROFILE", plan.profile.name()))?;
             println!("dist: {} passed its check", artifact.name());
         }

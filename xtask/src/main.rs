@@ -5,6 +5,7 @@
 
 mod baseline;
 mod bench;
+mod bindings;
 #[cfg(test)]
 mod checkout;
 mod ci;
@@ -37,7 +38,7 @@ usage: cargo xtask COMMAND
                                  build and run the tests, examples and doc tests of the workspace
                                  (with --full, also the large simulations and soak tests),
                                  with cargo-nextest if it is installed (unless --no-nextest);
-                                 without a filter, also the Python and browser tests;
+                                 without a filter, also the tests of the other languages;
                                  ends with what was skipped and why. --timings adds a table of
                                  stated against measured times and fails where one is exceeded
   lint                           formatting, tidy, codegen --check, clippy, and the linters and type
@@ -75,6 +76,8 @@ usage: cargo xtask COMMAND
                                  the low-power preset; 16 min (needs root and nft); --check as above
   bench python [--quick]         the Python package beside eclipse-zenoh and nats-py (needs nats-server
                                  and openssl); --check as above
+  bench dotnet [--wheel FILE] [--quick]
+                                 the NuGet package beside the Python package, or beside that wheel
   bench mqtt [ROW...] [--runs N] [--window N] [--store]
                                  an MQTT listener beside Mosquitto, which must be on the PATH
   bench wire [FILTER]            encoding and decoding (criterion)
@@ -82,6 +85,8 @@ usage: cargo xtask COMMAND
                                  build the wheel, install it in a fresh virtual environment and run
                                  pytest; --command uses FILE instead of building `peerchannel`
   python lint                    ruff and mypy on the Python package
+  c test [--command FILE]        the C example under valgrind, built from the library's archive
+  dotnet test [--command FILE]   the C# tests and examples on .NET and Mono, built from the package
   web test [--command FILE]      the dashboard's page in headless Chromium; needs Node.js
   web lint                       ESLint, Prettier and tsc on that page
   js build                       the npm package, into crates/js/dist; needs Node.js, clang, llvm-ar
@@ -102,8 +107,9 @@ usage: cargo xtask COMMAND
                                  Needs Linux, root, iproute2 and nftables
   dist [--check] [--debug] [--arch ARCH]... [ARTIFACT...]
                                  build a release into target/artifacts: linux, deb, image, windows,
-                                 macos, wheels, sdist, npm and crates. --check also installs and runs
-                                 each (needs root); --debug does not optimize. See docs/releasing.md
+                                 macos, wheels, sdist, npm, c, nuget and crates. --check also installs
+                                 and runs each (needs root); --debug does not optimize. See
+                                 docs/releasing.md
   package [--verify]             pack every crate that is published (and build it from the package)
   package --install [--target-dir DIR]
                                  pack, install the command from the packages and from git into a
@@ -135,6 +141,7 @@ fn main() -> ExitCode {
             });
         }
         ["js", rest @ ..] => js::run(rest),
+        [language @ ("c" | "dotnet"), rest @ ..] => bindings::run(language, rest),
         ["web", rest @ ..] => web::run(rest),
         ["dist", rest @ ..] => dist::run(rest),
         ["package", rest @ ..] => package::run(rest),

@@ -113,6 +113,20 @@ pub(crate) fn bench(args: &[&str]) -> Result<(), String> {
     process::run(installed.environment.python().arg("bench/compare.py").args(args))
 }
 
+/// Compares the package, or the one after `--wheel`, with a build of the .NET benchmark.
+pub(crate) fn bench_dotnet(program: &Path, args: &[&str]) -> Result<(), String> {
+    require_python()?;
+    let (installed, args) = match args {
+        ["--wheel", file, rest @ ..] => {
+            (Installed::of_wheel(&path::absolute(file).map_err(at(Path::new(file)))?, &[])?, rest)
+        }
+        _ => (Installed::build(&["--profile=release"], &[])?, args),
+    };
+    process::run(
+        installed.environment.python().args(["bench/compare.py", "--dotnet"]).arg(program).args(args),
+    )
+}
+
 fn require_python() -> Result<(), String> {
     missing().map_or(Ok(()), |what| Err(format!("the Python package {what}")))
 }
@@ -145,20 +159,21 @@ struct Installed {
 impl Installed {
     fn build(options: &[&str], requirements: &[&str]) -> Result<Self, String> {
         let tools = tools()?;
-        let folder = tempfile::tempdir().map_err(|error| format!("no temporary folder: {error}"))?;
-        let wheels = folder.path().join("wheels");
+        let wheels = tempfile::tempdir().map_err(|error| format!("no temporary folder: {error}"))?;
         let mut maturin = Command::new(tools.program("maturin"));
         maturin.current_dir(package()).env("CARGO_TARGET_DIR", target_dir()?);
         maturin.arg("build").args(options).arg("--interpreter").arg(tools.interpreter());
-        process::run(maturin.arg("--out").arg(&wheels))?;
+        process::run(maturin.arg("--out").arg(wheels.path()))?;
+        let wheel =
+            fs::read_dir(&wheels).map_err(at(wheels.path()))?.next().ok_or("maturin wrote no wheel")?;
+        Self::of_wheel(&wheel.map_err(at(wheels.path()))?.path(), requirements)
+    }
 
+    fn of_wheel(wheel: &Path, requirements: &[&str]) -> Result<Self, String> {
+        let folder = tempfile::tempdir().map_err(|error| format!("no temporary folder: {error}"))?;
         let environment = Environment(folder.path().join("venv"));
         environment.create()?;
-        let mut install = environment.pip_install();
-        for wheel in fs::read_dir(&wheels).map_err(at(&wheels))? {
-            install.arg(wheel.map_err(at(&wheels))?.path());
-        }
-        process::run(install.args(requirements))?;
+        process::run(environment.pip_install().arg(wheel).args(requirements))?;
         Ok(Self { folder, environment })
     }
 

@@ -25,6 +25,7 @@ PEERS = Path(__file__).resolve().with_name("peers.py")
 OURS = ["ours-asyncio", "ours-blocking"]
 # Without a target. Like the rivals it does not sign messages, so it shows what signing costs.
 UNSIGNED = "ours-blocking-unsigned"
+DOTNET = "ours-dotnet"
 RIVALS = {"eclipse-zenoh": ["zenoh-callback", "zenoh-iterator"], "nats-py": ["nats"]}
 
 # Seconds after which a process is killed, and its run fails.
@@ -69,13 +70,15 @@ def read_time(lines: Iterator[str], who: str) -> float:
         sys.exit("\n".join([f"{who}: {line}", *lines]))
 
 
-def measure(system: str, messages: int, folder: str) -> float:
+def measure(system: str, messages: int, folder: str, dotnet: str | None) -> float:
     """Messages per second in one run, with new processes."""
     with ExitStack() as stack:
 
         def peer(role: str, address: str) -> Iterator[str]:
-            arguments = [str(PEERS), system, role, str(messages), address]
-            return stack.enter_context(running(folder, sys.executable, *arguments))
+            program = [sys.executable, str(PEERS), system]
+            if dotnet and system == DOTNET:
+                program = ["dotnet", dotnet]
+            return stack.enter_context(running(folder, *program, role, str(messages), address))
 
         address = free_address(socket.SOCK_STREAM if system == "nats" else socket.SOCK_DGRAM)
         if system == "nats":
@@ -95,6 +98,10 @@ def report(rates: dict[str, list[float]]) -> bool:
     print("\n| System | Median, messages/s | Slowest | Fastest |\n|---|---|---|---|")
     for system, runs in rates.items():
         print(f"| {system} | {median(runs):,.0f} | {min(runs):,.0f} | {max(runs):,.0f} |")
+    if DOTNET in rates:
+        ratio = median(rates[DOTNET]) / max(median(rates[python]) for python in OURS)
+        print(f"\n.NET against the faster interface of Python: {ratio:.2f}; the target is 1")
+        return ratio >= 1
     print("\n| Ours | Against | Ratio | Target: at least 1 |\n|---|---|---|---|")
     ratios = []
     for ours in OURS:
@@ -112,6 +119,7 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=5, help="per system")
     parser.add_argument("--quick", action="store_true", help="one run of 100,000 messages")
     parser.add_argument("--check", action="store_true", help="fail if a target is missed")
+    parser.add_argument("--dotnet", help="compare with this Bench.dll instead of the rivals")
     options = parser.parse_args()
     messages, runs = (100_000, 1) if options.quick else (options.messages, options.runs)
     if min(messages, runs) < 1:
@@ -119,14 +127,14 @@ def main() -> None:
 
     python = f"Python {platform.python_version()}"
     print(f"{runs} x {messages:,} messages of 256 B; {python}, {os.cpu_count()} cores")
-    systems = [*OURS, UNSIGNED, *chain(*RIVALS.values())]
+    systems = [*OURS, DOTNET] if options.dotnet else [*OURS, UNSIGNED, *chain(*RIVALS.values())]
     rates: dict[str, list[float]] = {system: [] for system in systems}
     with tempfile.TemporaryDirectory() as folder:
         subprocess.run(CERTIFICATE.split(), cwd=folder, check=True, capture_output=True)
         for run in range(runs):
             first = run % len(systems)
             for system in systems[first:] + systems[:first]:
-                rates[system].append(measure(system, messages, folder))
+                rates[system].append(measure(system, messages, folder, options.dotnet))
                 print(f"run {run + 1}: {system} {rates[system][-1]:,.0f}/s", file=sys.stderr)
     if not report(rates) and options.check:
         sys.exit("a target was missed")

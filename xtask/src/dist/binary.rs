@@ -1,4 +1,4 @@
-//! Compiles the `peerchannel` command for another target.
+//! Compiles the `peerchannel` command or the C library for another target.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,26 +6,50 @@ use std::process::Command;
 
 use super::plan::Profile;
 use crate::process::{self, at, cargo};
-use crate::{notices, root};
+use crate::{bindings, notices, root};
 
 pub(super) const WINDOWS: &str = "x86_64-pc-windows-gnu";
 
 /// The file with the licenses of what a binary contains.
-const NOTICES: &str = "THIRD-PARTY.txt";
+pub(crate) const NOTICES: &str = "THIRD-PARTY.txt";
 
-/// A compiled command, with its notices beside it.
+/// The oldest version of glibc that the C library runs with, which is also that of the wheels.
+const GLIBC: &str = "2.17";
+
+#[derive(Clone, Copy)]
+pub(super) enum Product {
+    Command,
+    Library,
+}
+
+/// A compiled command or library, with its notices beside it.
 pub(super) struct Binary {
     folder: PathBuf,
     name: &'static str,
 }
 
 impl Binary {
-    pub(super) fn build(target: &str, profile: Profile, target_dir: &Path) -> Result<Self, String> {
+    pub(super) fn build(
+        product: Product,
+        target: &str,
+        profile: Profile,
+        target_dir: &Path,
+    ) -> Result<Self, String> {
         let is_musl = target.contains("musl");
-        let mut command = if is_musl { Command::new("cargo-zigbuild") } else { cargo(&[]) };
-        command.current_dir(root());
-        command.args(["rustc", "--locked", "--package", "peerchannel-cli", "--bin", "peerchannel"]);
-        command.args(["--target", target, "--profile", profile.name()]);
+        let is_linux = target.contains("linux");
+        let mut command = if is_linux { Command::new("cargo-zigbuild") } else { cargo(&[]) };
+        command.current_dir(root()).args(["rustc", "--locked", "--profile", profile.name(), "--target"]);
+        command.arg(if is_linux && !is_musl { format!("{target}.{GLIBC}") } else { target.to_owned() });
+        let name = match product {
+            Product::Command => {
+                command.args(["--package", "peerchannel-cli", "--bin", "peerchannel"]);
+                if target == WINDOWS { "peerchannel.exe" } else { "peerchannel" }
+            }
+            Product::Library => {
+                command.args(["--package", "peerchannel-c", "--lib", "--crate-type", "cdylib"]);
+                bindings::library_names(target)[0]
+            }
+        };
         command.arg("--message-format=json-render-diagnostics");
         if provide_std(&mut command, target)? == Std::FromSource {
             if is_musl {
@@ -38,7 +62,6 @@ impl Binary {
         eprintln!("$ {}", process::shown(&command));
         let messages = process::output(&mut command)?;
 
-        let name = if target == WINDOWS { "peerchannel.exe" } else { "peerchannel" };
         let folder = target_dir.join(target).join(profile.folder());
         let mut text = notices::of_artifacts(name, target, &messages)?;
         if is_musl {
@@ -55,6 +78,13 @@ impl Binary {
 
     pub(super) fn folder(&self) -> &Path {
         &self.folder
+    }
+
+    /// Creates the archive of a library in `folder`.
+    pub(super) fn archive_library(&self, target: &str, folder: &Path) -> Result<PathBuf, String> {
+        let files: Vec<_> =
+            bindings::library_names(target).iter().map(|name| self.folder.join(name)).collect();
+        bindings::archive(target, &files, Some(&self.folder.join(NOTICES)), folder)
     }
 
     /// Creates the folder `into` with the program and its licenses.

@@ -11,11 +11,13 @@ pub(super) enum Artifact {
     Wheels,
     Sdist,
     Npm,
+    C,
+    Nuget,
     Crates,
 }
 
 impl Artifact {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 11] = [
         Self::Linux,
         Self::Deb,
         Self::Image,
@@ -24,6 +26,8 @@ impl Artifact {
         Self::Wheels,
         Self::Sdist,
         Self::Npm,
+        Self::C,
+        Self::Nuget,
         Self::Crates,
     ];
 
@@ -37,6 +41,8 @@ impl Artifact {
             Self::Wheels => "wheels",
             Self::Sdist => "sdist",
             Self::Npm => "npm",
+            Self::C => "c",
+            Self::Nuget => "nuget",
             Self::Crates => "crates",
         }
     }
@@ -50,6 +56,8 @@ impl Artifact {
             Self::Macos => &["tar"],
             Self::Wheels | Self::Sdist => &["maturin"],
             Self::Npm => &["npm"],
+            Self::C => &["cargo-zigbuild", "x86_64-w64-mingw32-gcc", "nasm", "tar"],
+            Self::Nuget => &["cargo-zigbuild", "x86_64-w64-mingw32-gcc", "nasm", "tar", "dotnet", "mono"],
             Self::Crates => &[],
         }
     }
@@ -64,6 +72,8 @@ impl Artifact {
             Self::Windows => &["wine", "mosquitto_pub", "unzip"],
             Self::Wheels => &["qemu-aarch64-static", "mmdebstrap", "python3"],
             Self::Sdist => &["python3"],
+            Self::C => &["pkg-config", "valgrind"],
+            Self::Nuget => &["curl"],
             Self::Macos | Self::Npm | Self::Crates => &[],
         }
     }
@@ -74,11 +84,11 @@ impl Artifact {
     }
 
     /// Returns whether the artifact exists for an architecture. Sources and WebAssembly are for all.
-    fn supports(self, architecture: Architecture) -> bool {
+    pub(super) fn supports(self, architecture: Architecture) -> bool {
         match self {
             Self::Windows => architecture == X86_64,
             Self::Macos | Self::Wheels => architecture != ARMV7,
-            Self::Linux | Self::Deb | Self::Image | Self::Sdist | Self::Npm | Self::Crates => true,
+            _ => true,
         }
     }
 }
@@ -88,6 +98,7 @@ impl Artifact {
 pub(super) struct Architecture {
     pub(super) name: &'static str,
     pub(super) musl_target: &'static str,
+    pub(super) gnu_target: &'static str,
     pub(super) debian: &'static str,
     pub(super) image_platform: &'static str,
 }
@@ -95,18 +106,21 @@ pub(super) struct Architecture {
 const X86_64: Architecture = Architecture {
     name: "x86_64",
     musl_target: "x86_64-unknown-linux-musl",
+    gnu_target: "x86_64-unknown-linux-gnu",
     debian: "amd64",
     image_platform: "linux/amd64",
 };
 const AARCH64: Architecture = Architecture {
     name: "aarch64",
     musl_target: "aarch64-unknown-linux-musl",
+    gnu_target: "aarch64-unknown-linux-gnu",
     debian: "arm64",
     image_platform: "linux/arm64",
 };
 const ARMV7: Architecture = Architecture {
     name: "armv7",
     musl_target: "armv7-unknown-linux-musleabihf",
+    gnu_target: "armv7-unknown-linux-gnueabihf",
     debian: "armhf",
     image_platform: "linux/arm/v7",
 };
@@ -217,7 +231,7 @@ mod tests {
     fn architecture_selects_the_artifacts_that_exist_for_it() {
         let plan = Plan::parse(&["--arch", "armv7"]).unwrap();
         let names: Vec<_> = plan.artifacts.iter().map(|artifact| artifact.name()).collect();
-        assert_eq!(names, ["linux", "deb", "image", "sdist", "npm", "crates"]);
+        assert_eq!(names, ["linux", "deb", "image", "sdist", "npm", "c", "nuget", "crates"]);
         assert_eq!(Plan::parse(&[]).unwrap().architectures_of(Artifact::Wheels), [X86_64, AARCH64]);
     }
 

@@ -7,10 +7,10 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use super::binary::{self, Binary, WINDOWS};
+use super::binary::{self, Binary, Product, WINDOWS};
 use super::plan::{Architecture, Artifact, Profile};
 use crate::process::{self, at, cargo};
-use crate::{package, root};
+use crate::{bindings, package, root};
 
 const CHECKSUMS: &str = "SHA256SUMS";
 
@@ -48,11 +48,20 @@ impl Release {
             Artifact::Image => each.map(|architecture| self.image(*architecture)).collect(),
             Artifact::Windows => Ok(vec![self.archive(WINDOWS)?]),
             Artifact::Macos => each
-                .map(|architecture| self.archive(&format!("{}-apple-darwin", architecture.name)))
+                .map(|architecture| {
+                    let target = format!("{}-apple-darwin", architecture.name);
+                    self.library(&target)?;
+                    self.archive(&target)
+                })
                 .collect(),
             Artifact::Wheels => each.map(|architecture| self.wheel(*architecture)).collect(),
             Artifact::Sdist => Ok(vec![self.sdist()?]),
             Artifact::Npm => Ok(vec![self.npm()?]),
+            Artifact::C => self.libraries(architectures),
+            Artifact::Nuget => {
+                self.libraries(architectures)?;
+                Ok(vec![bindings::pack_nuget(&self.folder)?])
+            }
             Artifact::Crates => self.crates(),
         }
     }
@@ -74,8 +83,26 @@ impl Release {
         fs::write(&file, sums).map_err(at(&file))
     }
 
+    /// Builds the command for this machine, and returns its path.
+    pub(super) fn runnable(&self) -> Result<PathBuf, String> {
+        Ok(self.binary(Architecture::host()?.musl_target)?.program())
+    }
+
     fn binary(&self, target: &str) -> Result<Binary, String> {
-        Binary::build(target, self.profile, &self.target_dir)
+        Binary::build(Product::Command, target, self.profile, &self.target_dir)
+    }
+
+    fn libraries(&self, architectures: &[Architecture]) -> Result<Vec<PathBuf>, String> {
+        let mut targets: Vec<_> = architectures.iter().map(|architecture| architecture.gnu_target).collect();
+        if architectures.iter().any(|architecture| Artifact::Windows.supports(*architecture)) {
+            targets.push(WINDOWS);
+        }
+        targets.into_iter().map(|target| self.library(target)).collect()
+    }
+
+    fn library(&self, target: &str) -> Result<PathBuf, String> {
+        Binary::build(Product::Library, target, self.profile, &self.target_dir)?
+            .archive_library(target, &self.folder)
     }
 
     fn archive(&self, target: &str) -> Result<PathBuf, String> {
@@ -94,8 +121,7 @@ impl Release {
     /// The package's contents are listed in `crates/cli/Cargo.toml`.
     fn deb(&self, architecture: Architecture) -> Result<PathBuf, String> {
         let binary = self.binary(architecture.musl_target)?;
-        let runnable = self.binary(Architecture::host()?.musl_target)?.program();
-        write_manual(&runnable, &binary.folder().join("manual"))?;
+        write_manual(&self.runnable()?, &binary.folder().join("manual"))?;
 
         let file = self.folder.join(format!("peerchannel_{}-1_{}.deb", self.version, architecture.debian));
         let mut deb = cargo(&["deb", "--package", "peerchannel-cli", "--locked", "--no-build", "--no-strip"]);
@@ -135,10 +161,10 @@ impl Release {
     }
 
     fn wheel(&self, architecture: Architecture) -> Result<PathBuf, String> {
-        let target = format!("{}-unknown-linux-gnu", architecture.name);
+        let target = architecture.gnu_target;
         let mut maturin = command("maturin", &["build", "--zig", "--compatibility", "manylinux2014"]);
-        maturin.args(["--target", &target, "--profile", self.profile.name()]);
-        binary::provide_std(&mut maturin, &target)?;
+        maturin.args(["--target", target, "--profile", self.profile.name()]);
+        binary::provide_std(&mut maturin, target)?;
         self.adopt_output(maturin.current_dir(root().join("crates/python")).arg("--out"))
     }
 
@@ -198,11 +224,11 @@ fn write_manual(program: &Path, folder: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Lists the crates that the command, the wheels and the npm package link on any platform, with their licenses.
+/// Lists the crates that the command, the libraries and the packages link on any platform, with their licenses.
 fn dependencies() -> Result<String, String> {
     let mut tree = cargo(&["tree", "--locked", "--target", "all", "--edges", "normal,no-proc-macro"]);
     tree.args(["--prefix", "none", "--format", "{p}: {l}"]);
-    for package in ["peerchannel-cli", "peerchannel-python", "peerchannel-js"] {
+    for package in ["peerchannel-cli", "peerchannel-python", "peerchannel-js", "peerchannel-c"] {
         tree.args(["--package", package]);
     }
     let tree = process::output(&mut tree)?;
@@ -217,7 +243,7 @@ fn remove_folder(folder: &Path) -> Result<(), String> {
 }
 
 /// Returns a command whose next argument is an archive to create, in which every file belongs to root.
-fn tar() -> Command {
+pub(crate) fn tar() -> Command {
     let mut tar = if cfg!(target_os = "macos") {
         command("tar", &["--uid", "0", "--gid", "0", "--no-mac-metadata"])
     } else {

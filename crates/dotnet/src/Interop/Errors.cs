@@ -1,0 +1,38 @@
+using System.Text;
+
+namespace PeerChannel.Interop;
+
+/// <summary>Converts the library's errors, and prints those that no caller receives.</summary>
+internal static class Errors
+{
+    public static Exception FromJson(JsonObject error)
+    {
+        string message = error.Text("message");
+        string code = error.OptionalText("code") ?? "other";
+        return error.Text("class") switch
+        {
+            "TypeError" => new ArgumentException(message),
+            "TimeoutError" => new TimeoutException(message),
+            "ClosedError" => new MeshClosedException(message),
+            "JoinError" => new JoinException(message.Replace("`allowWeakPassword: ", "`AllowWeakPassword = ").Replace("`open: ", "`Open = "), code),
+            "PublishError" => new PublishException(message, code),
+            "RequestError" => new RequestException(message, code, error.Flag("mayHaveArrived")),
+            "GroupError" => new GroupException(message, code),
+            "LeaveError" => new LeaveException(message, error.Integer("uncommitted")),
+            _ => new MeshException(message, code),
+        };
+    }
+
+    /// <summary>Returns the message of a handler's exception, as text that can be encoded.</summary>
+    public static string Reason(Exception error) => Encoding.UTF8.GetString(Encoding.UTF8.GetBytes(error.Message));
+
+    /// <summary>Writes a warning to stderr, as the native library does.</summary>
+    public static void Warn(string text)
+    {
+        if (Environment.GetEnvironmentVariable("PEERCHANNEL_LOG") is not ("off" or "error"))
+        {
+            // The text may quote what another member has sent.
+            Console.Error.WriteLine("peerchannel: " + string.Concat(text.Select(it => char.IsControl(it) ? ' ' : it)));
+        }
+    }
+}

@@ -1,0 +1,165 @@
+using PeerChannel.Interop;
+
+namespace PeerChannel;
+
+/// <summary>This process's membership in a mesh. Any thread may use it.</summary>
+public sealed class Mesh : IDisposable
+#if NET
+    , IAsyncDisposable
+#endif
+{
+    private readonly Node node;
+    private readonly OnlineState online = new();
+
+    private Mesh(Node node, JsonObject joined)
+    {
+        this.node = node;
+        MeshName = joined.Text("meshName");
+        Name = joined.Text("name");
+        NodeId = joined.Text("nodeId");
+        LocalAddress = joined.Text("localAddress");
+        _ = Task.Run(ReadEventsAsync);
+    }
+
+    /// <summary>Raised for each change of members and links, one at a time, on the thread pool.</summary>
+    public event EventHandler<MeshEventArgs>? Changed;
+
+    /// <summary>The name of the mesh.</summary>
+    public string MeshName { get; }
+
+    /// <summary>The name that other members see.</summary>
+    public string Name { get; }
+
+    /// <summary>This node's public key, in hexadecimal.</summary>
+    public string NodeId { get; }
+
+    /// <summary>The UDP address at which this node listens.</summary>
+    public string LocalAddress { get; }
+
+    /// <summary>Whether this node has a neighbor.</summary>
+    public bool IsOnline => online.IsOnline;
+
+    internal bool HasLeft { get; private set; }
+
+    /// <summary>Raised when the node has left the mesh, for whatever reason.</summary>
+    internal event Action? Left;
+
+    /// <summary>Joins a mesh. It does not wait for other members: the node keeps looking for them.</summary>
+    /// <param name="mesh">The mesh's name, or a ticket.</param>
+    /// <param name="options">The credential, and other options.</param>
+    /// <param name="cancellationToken">Cancels the join.</param>
+    /// <exception cref="JoinException">The node could not start.</exception>
+    public static Task<Mesh> JoinAsync(string mesh, MeshOptions options, CancellationToken cancellationToken = default) =>
+        JoinAsync(options.ToJson(mesh), cancellationToken);
+
+    internal static async Task<Mesh> JoinAsync(JsonObject options, CancellationToken cancellationToken)
+    {
+        var node = new Node();
+        try
+        {
+            Reply joined = await node.RunAsync("join", options, null, cancellationToken).ConfigureAwait(false);
+            return new Mesh(node, (JsonObject)joined.Value!);
+        }
+        catch
+        {
+            node.Dispose();
+            throw;
+        }
+    }
+
+    /// <summary>Returns a channel. Channels need not be created.</summary>
+    public MeshChannel Channel(string name) => new(node, name ?? throw new ArgumentNullException(nameof(name)));
+
+    /// <summary>Subscribes to the channels that match a pattern with MQTT's wildcards, such as <c>sensors/#</c>.</summary>
+    public Task<Subscription> SubscribeMatchingAsync(string pattern, SubscribeOptions? options = null, CancellationToken cancellationToken = default) =>
+        Subscription.OpenAsync(node, Selection.Pattern(pattern), options, cancellationToken);
+
+    /// <summary>Like <see cref="MeshChannel.ConsumeAsync"/>, for the channels that match a pattern.</summary>
+    public Task ConsumeMatchingAsync(string pattern, GroupOptions options, Func<Job, CancellationToken, Task> handler, CancellationToken cancellationToken = default) =>
+        Worker.RunAsync(node, options.For(Selection.Pattern(pattern)), handler, cancellationToken);
+
+    /// <summary>Waits until this node has a neighbor.</summary>
+    public Task WaitOnlineAsync(CancellationToken cancellationToken = default) => online.WaitAsync(cancellationToken);
+
+    /// <summary>Returns the members that this node knows, including itself.</summary>
+    public Task<IReadOnlyList<Member>> GetMembersAsync(CancellationToken cancellationToken = default) =>
+        ListAsync("members", cancellationToken);
+
+    /// <summary>Like <see cref="GetMembersAsync"/>, but first waits for a neighbor's list of members.</summary>
+    public Task<IReadOnlyList<Member>> WaitMembersAsync(CancellationToken cancellationToken = default) =>
+        ListAsync("waitMembers", cancellationToken);
+
+    /// <summary>Replaces this member's <see cref="Member.Metadata"/>, of up to 512 bytes.</summary>
+    public Task SetMetadataAsync(byte[] metadata, CancellationToken cancellationToken = default) =>
+        node.RunAsync("setMetadata", null, metadata, cancellationToken);
+
+    /// <summary>Waits until other members have this node's messages, and leaves the mesh.</summary>
+    /// <exception cref="LeaveException">The timeout passed first. The node has left all the same.</exception>
+    public async Task LeaveAsync(TimeSpan timeout)
+    {
+        await node.RunAsync("leave", timeout, null, CancellationToken.None).ConfigureAwait(false);
+    }
+
+    /// <summary>Leaves the mesh within 2 s, and logs a warning if messages may be lost.</summary>
+    public void Dispose() => node.Dispose();
+
+#if NET
+    /// <inheritdoc cref="Dispose"/>
+    public ValueTask DisposeAsync() => new(Task.Run(Dispose));
+#endif
+
+    private async Task<IReadOnlyList<Member>> ListAsync(string command, CancellationToken cancellationToken)
+    {
+        Reply reply = await node.RunAsync(command, null, null, cancellationToken).ConfigureAwait(false);
+        return [.. ((List<object?>)reply.Value!).Select(member => new Member((JsonObject)member!))];
+    }
+
+    private async Task ReadEventsAsync()
+    {
+        try
+        {
+            using Call events = node.Start("events");
+            await node.WaitAsync(events, [], CancellationToken.None).ConfigureAwait(false);
+            while (true)
+            {
+                Reply batch = await node.RunAsync("readEvents", events.Id, null, CancellationToken.None).ConfigureAwait(false);
+                foreach (object? item in (List<object?>)batch.Value!)
+                {
+                    await RaiseAsync(new MeshEventArgs((JsonObject)item!)).ConfigureAwait(false);
+                }
+            }
+        }
+        catch (MeshClosedException)
+        {
+            HasLeft = true;
+            online.Close();
+            Left?.Invoke();
+        }
+    }
+
+    private async Task RaiseAsync(MeshEventArgs change)
+    {
+        switch (change.Type)
+        {
+            case "online" or "offline":
+                online.Set(change.Type == "online");
+                break;
+            case "lagged":
+                Reply status = await node.RunAsync("status", null, null, CancellationToken.None).ConfigureAwait(false);
+                online.Set(((JsonObject)status.Value!).Flag("online"));
+                break;
+            case "refused" or "resolver_failed":
+                // These explain why a program finds no mesh.
+                Errors.Warn(change.Description);
+                break;
+        }
+        try
+        {
+            Changed?.Invoke(this, change);
+        }
+        catch (Exception error)
+        {
+            Errors.Warn($"a handler of Mesh.Changed failed: {error}");
+        }
+    }
+}

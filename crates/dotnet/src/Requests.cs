@@ -1,0 +1,91 @@
+using System.Text;
+using PeerChannel.Interop;
+
+namespace PeerChannel;
+
+/// <summary>The options of one request.</summary>
+public sealed class RequestOptions
+{
+    /// <summary>The node id of the member to ask. The default is any member that serves the channel.</summary>
+    public string? To { get; set; }
+
+    /// <summary>How long to wait for the reply. The default is 10 s.</summary>
+    public TimeSpan? Timeout { get; set; }
+
+    /// <summary>Whether to ask another member if one fails after it may have run the request. The default is true.</summary>
+    public bool Failover { get; set; } = true;
+
+    internal JsonObject ToJson(string channel) => new()
+    {
+        ["channel"] = channel,
+        ["to"] = To,
+        ["timeout"] = Timeout,
+        ["failover"] = Failover,
+    };
+}
+
+/// <summary>A request or a reply.</summary>
+public sealed class MemberMessage
+{
+    internal MemberMessage(string sender, byte[] payload)
+    {
+        Sender = sender;
+        Payload = payload;
+    }
+
+    /// <summary>The node id of the member that sent it.</summary>
+    public string Sender { get; }
+
+    /// <summary>The body.</summary>
+    public byte[] Payload { get; }
+
+    /// <summary>The body as text. Invalid UTF-8 is replaced.</summary>
+    public string Text => Encoding.UTF8.GetString(Payload);
+}
+
+/// <summary>Passes a channel's requests to a handler. The library limits how many are accepted at once.</summary>
+internal static class Server
+{
+    public static async Task RunAsync(Call server, Func<MemberMessage, CancellationToken, Task<byte[]>> handler, CancellationToken cancellationToken)
+    {
+        var running = new List<Task>();
+        try
+        {
+            await server.Node.WaitAsync(server, [], cancellationToken).ConfigureAwait(false);
+            while (true)
+            {
+                (Call call, Reply reply) = await server.Node.CreateAsync("accept", server.Id, null, cancellationToken).ConfigureAwait(false);
+                var request = new MemberMessage(((JsonObject)reply.Value!).Text("sender"), reply.Payload);
+                running.RemoveAll(task => task.IsCompleted);
+                running.Add(Task.Run(() => AnswerAsync(call, () => handler(request, cancellationToken)), CancellationToken.None));
+            }
+        }
+        catch (OperationCanceledException) when (cancellationToken.IsCancellationRequested)
+        {
+            // This is how a server ends.
+        }
+        finally
+        {
+            server.Dispose();
+            await Task.WhenAll(running).ConfigureAwait(false);
+        }
+    }
+
+    private static async Task AnswerAsync(Call request, Func<Task<byte[]>> handle)
+    {
+        using (request)
+        {
+            byte[]? reply = null;
+            string? failure = null;
+            try
+            {
+                reply = await handle().ConfigureAwait(false);
+            }
+            catch (Exception error)
+            {
+                failure = Errors.Reason(error);
+            }
+            await request.Node.RunAsync("answer", new object?[] { request.Id, failure }, reply, CancellationToken.None).ConfigureAwait(false);
+        }
+    }
+}

@@ -1,0 +1,201 @@
+using System.Globalization;
+using System.Reflection;
+using System.Runtime.Serialization;
+using System.Xml;
+
+namespace PeerChannel.ServiceModel;
+
+/// <summary>
+/// A one-way operation, and the XML of its calls: an element named after the operation, with one child for each
+/// argument, or for each member of a <c>[MessageContract]</c>. Only declared and known types are deserialized.
+/// </summary>
+internal sealed class Operation
+{
+    /// <summary>WCF's default.</summary>
+    private const int ObjectsMax = 65_536;
+
+    /// <summary>WCF's default depth for a message's whole envelope.</summary>
+    private const int DepthMax = 32;
+
+    private readonly Type[] knownTypes;
+    private readonly Type? messageType;
+    private readonly Part[] parts;
+
+    /// <summary>The index in <see cref="parts"/> of the member with <c>[PeerHopCount]</c>, or -1.</summary>
+    private readonly int hopCount = -1;
+
+    public Operation(MethodInfo method, string xmlNamespace, IEnumerable<Type> contracts)
+    {
+        Method = method;
+        Attribute attribute = Attributes.Find(method, "OperationContract")!;
+        RequireSupported(attribute);
+        string name = method.Name;
+        if (method.ReturnType == typeof(Task) && name.EndsWith("Async", StringComparison.Ordinal))
+        {
+            name = name.Remove(name.Length - "Async".Length);
+        }
+        Name = new XmlQualifiedName((string?)attribute.Property("Name") ?? name, xmlNamespace);
+        knownTypes = [.. KnownTypes(method).Concat(contracts.SelectMany(KnownTypes)).Distinct()];
+
+        ParameterInfo[] parameters = method.GetParameters();
+        if (parameters.Length == 1 && Attributes.Has(parameters[0].ParameterType, "MessageContract"))
+        {
+            messageType = parameters[0].ParameterType;
+            parts = [.. MessageMembers(messageType).Select(member => new Part(member.Name, TypeOf(member), member, this))];
+            hopCount = Array.FindIndex(parts, part => Attributes.Has(part.Member!, "PeerHopCount"));
+        }
+        else
+        {
+            parts = [.. parameters.Select(parameter => new Part(parameter.Name!, parameter.ParameterType, null, this))];
+        }
+    }
+
+    public MethodInfo Method { get; }
+
+    public XmlQualifiedName Name { get; }
+
+    /// <summary>Returns the XML of a call, and its hop count if it has one.</summary>
+    public (byte[] Xml, long? Hops) Serialize(object?[] arguments)
+    {
+        object?[] values = arguments;
+        if (messageType is not null)
+        {
+            object message = arguments[0] ?? throw new ArgumentNullException(Method.GetParameters()[0].Name);
+            values = [.. parts.Select(part => part.Get(message))];
+        }
+        using var xml = new MemoryStream();
+        using (XmlDictionaryWriter writer = XmlDictionaryWriter.CreateTextWriter(xml))
+        {
+            writer.WriteStartElement(Name.Name, Name.Namespace);
+            for (int index = 0; index < parts.Length; index++)
+            {
+                parts[index].Serializer.WriteObject(writer, values[index]);
+            }
+            writer.WriteEndElement();
+        }
+        return (xml.ToArray(), hopCount < 0 ? null : Convert.ToInt64(values[hopCount], CultureInfo.InvariantCulture));
+    }
+
+    /// <summary>Returns a reader that is at the element of a call. The size of a message limits its strings and arrays.</summary>
+    public static XmlDictionaryReader OpenReader(byte[] xml)
+    {
+        var quotas = new XmlDictionaryReaderQuotas { MaxDepth = DepthMax, MaxArrayLength = int.MaxValue, MaxStringContentLength = int.MaxValue };
+        XmlDictionaryReader reader = XmlDictionaryReader.CreateTextReader(xml, quotas);
+        reader.MoveToContent();
+        return reader;
+    }
+
+    /// <summary>Returns the arguments of a call. As in WCF, missing ones get their default, and unknown ones are ignored.</summary>
+    public object?[] Deserialize(XmlDictionaryReader reader, int? hopsLeft)
+    {
+        object?[] values = new object?[parts.Length];
+        if (!reader.IsEmptyElement)
+        {
+            reader.ReadStartElement();
+            while (reader.IsStartElement())
+            {
+                int index = Array.FindIndex(parts, part => part.Serializer.IsStartObject(reader));
+                if (index < 0)
+                {
+                    reader.Skip();
+                }
+                else
+                {
+                    values[index] = parts[index].Serializer.ReadObject(reader);
+                }
+            }
+            reader.ReadEndElement();
+        }
+        if (messageType is null)
+        {
+            return values;
+        }
+        if (hopCount >= 0 && hopsLeft is not null)
+        {
+            values[hopCount] = Convert.ChangeType(hopsLeft, TypeOf(parts[hopCount].Member!), CultureInfo.InvariantCulture);
+        }
+        object message = Activator.CreateInstance(messageType, nonPublic: true)!;
+        for (int index = 0; index < parts.Length; index++)
+        {
+            parts[index].Set(message, values[index]);
+        }
+        return [message];
+    }
+
+    private void RequireSupported(Attribute attribute)
+    {
+        string? problem = null;
+        if (attribute.Property("IsOneWay") is not true)
+        {
+            problem = "is not one-way, which Peer Channel requires; for replies, use MeshChannel.RequestAsync";
+        }
+        else if (Method.ReturnType != typeof(void) && Method.ReturnType != typeof(Task))
+        {
+            problem = "must return void or Task";
+        }
+        else if (Method.GetParameters().Any(it => it.ParameterType.IsByRef || it.ParameterType.FullName == "System.ServiceModel.Channels.Message"))
+        {
+            problem = "has a parameter that is passed by reference, or is an untyped Message";
+        }
+        else if ((Attributes.Find(Method, "XmlSerializerFormat") ?? Attributes.Find(Method.DeclaringType!, "XmlSerializerFormat")) is not null)
+        {
+            problem = "has [XmlSerializerFormat], but only data contracts are supported";
+        }
+        if (problem is not null)
+        {
+            throw new ArgumentException($"the operation {Method.DeclaringType}.{Method.Name} {problem}");
+        }
+    }
+
+    private static IEnumerable<Type> KnownTypes(MemberInfo member) => Attributes.All(member, "ServiceKnownType").SelectMany(attribute =>
+    {
+        if (attribute.Property("Type") is Type type)
+        {
+            return [type];
+        }
+        Type owner = (Type?)attribute.Property("DeclaringType") ?? member as Type ?? member.DeclaringType!;
+        string name = (string)attribute.Property("MethodName")!;
+        MethodInfo provider = owner.GetMethod(name, BindingFlags.Static | BindingFlags.Public | BindingFlags.NonPublic)
+            ?? throw new ArgumentException($"[ServiceKnownType] names {owner}.{name}, which is not a static method");
+        return (IEnumerable<Type>)provider.Invoke(null, [member])!;
+    });
+
+    private static IEnumerable<MemberInfo> MessageMembers(Type? type)
+    {
+        const BindingFlags Declared = BindingFlags.Instance | BindingFlags.Public | BindingFlags.NonPublic | BindingFlags.DeclaredOnly;
+        string[] markers = ["MessageBodyMember", "MessageHeader", "MessageHeaderArray", "PeerHopCount"];
+        return type is null
+            ? []
+            : MessageMembers(type.BaseType).Concat(type.GetMembers(Declared).Where(it => markers.Any(name => Attributes.Has(it, name))));
+    }
+
+    private static Type TypeOf(MemberInfo member) => (member as FieldInfo)?.FieldType ?? ((PropertyInfo)member).PropertyType;
+
+    /// <summary>An argument, or a field or property of a message contract.</summary>
+    private sealed class Part(string name, Type type, MemberInfo? member, Operation operation)
+    {
+        public MemberInfo? Member => member;
+
+        public DataContractSerializer Serializer { get; } = new(type, new DataContractSerializerSettings
+        {
+            RootName = new XmlDictionary().Add(name),
+            RootNamespace = new XmlDictionary().Add(operation.Name.Namespace),
+            KnownTypes = operation.knownTypes,
+            MaxItemsInObjectGraph = ObjectsMax,
+        });
+
+        public object? Get(object message) => member is FieldInfo field ? field.GetValue(message) : ((PropertyInfo)member!).GetValue(message);
+
+        public void Set(object message, object? value)
+        {
+            if (member is FieldInfo field)
+            {
+                field.SetValue(message, value);
+            }
+            else
+            {
+                ((PropertyInfo)member!).SetValue(message, value);
+            }
+        }
+    }
+}

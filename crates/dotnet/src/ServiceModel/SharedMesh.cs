@@ -1,0 +1,75 @@
+using System.Collections.Concurrent;
+using PeerChannel.Interop;
+
+namespace PeerChannel.ServiceModel;
+
+/// <summary>A node that all channels with the same mesh and options share, as in WCF. The last one leaves the mesh.</summary>
+internal sealed class SharedMesh : IDisposable
+{
+    /// <summary>How long a new node waits for the mesh before it continues alone (a guess).</summary>
+    private static readonly TimeSpan MembersTimeout = TimeSpan.FromSeconds(5);
+
+    private static readonly ConcurrentDictionary<string, Slot> Slots = new();
+
+    private readonly Slot slot;
+    private int users;
+
+    private SharedMesh(Slot slot, Mesh mesh)
+    {
+        this.slot = slot;
+        Mesh = mesh;
+        FirstSearch = SearchAsync(mesh);
+    }
+
+    public Mesh Mesh { get; }
+
+    /// <summary>Completes when the node knows the members, or has found none in time.</summary>
+    public Task FirstSearch { get; }
+
+    /// <summary>Returns the node for the options of a join. The caller disposes it once.</summary>
+    public static SharedMesh Acquire(JsonObject options, CancellationToken cancellationToken)
+    {
+        Slot slot = Slots.GetOrAdd(Convert.ToBase64String(JsonWriter.Command("join", options)), _ => new Slot());
+        lock (slot)
+        {
+            if (slot.Current is not { users: > 0, Mesh.HasLeft: false } shared)
+            {
+                shared = slot.Current = new SharedMesh(slot, Mesh.JoinAsync(options, cancellationToken).GetAwaiter().GetResult());
+            }
+            shared.users++;
+            return shared;
+        }
+    }
+
+    public void Dispose()
+    {
+        // Leaving is within the lock, so that the port is free for the next join.
+        lock (slot)
+        {
+            if (--users == 0)
+            {
+                Mesh.Dispose();
+            }
+        }
+    }
+
+    private static async Task SearchAsync(Mesh mesh)
+    {
+        using var deadline = new CancellationTokenSource(MembersTimeout);
+        try
+        {
+            await mesh.WaitOnlineAsync(deadline.Token).ConfigureAwait(false);
+            await mesh.WaitMembersAsync(deadline.Token).ConfigureAwait(false);
+        }
+        catch (Exception error) when (error is OperationCanceledException or MeshClosedException)
+        {
+            // The node is alone, or its channels fault.
+        }
+    }
+
+    /// <summary>The lock for one set of options, and their latest node.</summary>
+    private sealed class Slot
+    {
+        public SharedMesh? Current { get; set; }
+    }
+}

@@ -1,0 +1,25 @@
+// Runs every static method named like a sentence in the classes below: Tests [FILTER].
+using System.Reflection;
+using Tests;
+
+MethodInfo[] tests = [.. new[] { typeof(MeshTests), typeof(ContractTests) }
+    .SelectMany(type => type.GetMethods(BindingFlags.Public | BindingFlags.Static))
+    .Where(test => args.Length == 0 || test.Name.Contains(args[0]))];
+int failed = 0;
+foreach (MethodInfo test in tests)
+{
+    using var scene = new Scene();
+    Task run = Task.Run(() => (Task)test.Invoke(null, [scene])!);
+    try
+    {
+        Check.That(await Task.WhenAny(run, Task.Delay(Scene.Deadline)) == run, "it ends in time");
+        await run;
+        Console.WriteLine($"ok {test.Name}");
+    }
+    catch (Exception error)
+    {
+        failed++;
+        Console.WriteLine($"FAILED {test.Name}: {error}");
+    }
+}
+return failed == 0 && tests.Length > 0 ? 0 : 1;

@@ -1,0 +1,40 @@
+# shellcheck shell=bash
+# What the checks of the C library and the NuGet package share: a scratch folder, and a native member on loopback.
+# They need no root, so `cargo xtask test` runs them too. The variable PEERCHANNEL names the command.
+# shellcheck source=xtask/dist/common.sh
+. "$(dirname "$0")/common.sh"
+
+# Beside the other tests, valgrind gets a small share of the processor.
+wait_seconds=600
+
+command=$PEERCHANNEL
+unset "${!PEERCHANNEL@}"
+export PEERCHANNEL_PASSWORD="violet anchor tundra pickle orbit lamp"
+scratch=$(mktemp -d)
+export XDG_CONFIG_HOME=$scratch/config XDG_STATE_HOME=$scratch/state XDG_RUNTIME_DIR=$scratch
+cd "$scratch" || exit
+
+clean_up() {
+    local status=$?
+    jobs -p | xargs -r kill 2>/dev/null || true
+    wait
+    [ "$status" = 0 ] || tail -n 20 ./*.log >&2 2>/dev/null || true
+    rm -rf "$scratch"
+}
+trap clean_up EXIT
+
+# start_member MESH: starts a member that logs to MESH.log, and sets `resolver` to its address.
+# It takes JSON commands from file descriptor 3.
+start_member() {
+    mkfifo "$1.in"
+    "$command" node "$1" --json --name native --listen 127.0.0.1:0 --resolver none <"$1.in" >"$1.log" 2>&1 &
+    exec 3>"$1.in"
+    eventually grep -q '127.0.0.1:[0-9]' "$1.log"
+    # shellcheck disable=SC2034
+    resolver=static:$(grep -o -m 1 '127.0.0.1:[0-9]*' "$1.log" | head -n 1)
+}
+
+# logged FILE TEXT: the file gets this text.
+logged() {
+    eventually grep -qF -- "$2" "$1"
+}
