@@ -17,17 +17,20 @@ cd "$scratch" || exit
 clean_up() {
     local status=$?
     jobs -p | xargs -r kill 2>/dev/null || true
+    jobs -p | xargs -r kill -CONT 2>/dev/null || true
     wait
     [ "$status" = 0 ] || tail -n 20 ./*.log >&2 2>/dev/null || true
     rm -rf "$scratch"
 }
 trap clean_up EXIT
 
-# start_member MESH: starts a member that logs to MESH.log, and sets `resolver` to its address.
+# start_member MESH: starts a member that logs to MESH.log, and sets `member` to its process and `resolver` to its address.
 # It takes JSON commands from file descriptor 3.
 start_member() {
     mkfifo "$1.in"
     "$command" node "$1" --json --name native --listen 127.0.0.1:0 --resolver none <"$1.in" >"$1.log" 2>&1 &
+    # shellcheck disable=SC2034
+    member=$!
     exec 3>"$1.in"
     eventually grep -q '127.0.0.1:[0-9]' "$1.log"
     # shellcheck disable=SC2034

@@ -9,6 +9,7 @@ cp "$1" feed
 dotnet build "$repository/crates/dotnet/Consumers.slnx" --source "$PWD/feed" --packages "$PWD/packages" \
     --artifacts-path "$PWD/built" --disable-build-servers --verbosity quiet
 
+export NATIVE_MEMBER=$command
 step "the tests on .NET"
 dotnet built/bin/Tests/debug_net10.0/Tests.dll
 step "the tests on Mono"
@@ -18,6 +19,7 @@ step "the chat on .NET and Mono, beside a native member"
 start_member chatmesh
 mkfifo ann.in bob.in
 dotnet built/bin/Chat/debug_net10.0/Chat.dll ann "$resolver" <ann.in >ann.log 2>&1 3>&- &
+ann=$!
 exec 4>ann.in
 logged ann.log "** online"
 mono built/bin/Chat/debug_net48/Chat.exe bob "$resolver" <bob.in >bob.log 2>&1 3>&- 4>&- &
@@ -38,7 +40,13 @@ logged bob.log "[native] me too"
 exec 5>&-
 wait "$bob"
 logged ann.log "[bob left]"
+
+step "the last call before a close, when the only other member has frozen"
+kill -STOP "$member"
 exec 4>&-
+wait "$ann"
+grep -q "may not have reached" ann.log || fail "the loss was not reported"
+kill -CONT "$member"
 
 step "the caches of two web servers"
 start_member shop

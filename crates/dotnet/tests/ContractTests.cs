@@ -1,5 +1,7 @@
+using System.Diagnostics;
 using System.Runtime.Serialization;
 using System.ServiceModel;
+using System.Text.RegularExpressions;
 using PeerChannel;
 using PeerChannel.ServiceModel;
 
@@ -48,6 +50,9 @@ public sealed class Ping
 
     [MessageBodyMember]
     public string? Text { get; set; }
+
+    [MessageBodyMember]
+    public List<Shape>? Shapes { get; set; }
 }
 
 internal static class ContractTests
@@ -69,6 +74,8 @@ internal static class ContractTests
         await sender.PingAsync(new Ping { Hops = 3, Text = "near" });
         Check.That(await bob.Calls.NextAsync() is "near 2" or "near 1", "the hop count has decreased");
         await Check.ThrowsAsync<SerializationException>(() => Task.Run(() => sender.Draw(new Undeclared(), 0)));
+        List<Shape> tooMany = [.. Enumerable.Range(0, 70_000).Select(_ => new Shape())];
+        await Check.ThrowsAsync<SerializationException>(() => sender.PingAsync(new Ping { Shapes = tooMany }));
         await Check.ThrowsAsync<PublishException>(() => sender.PingAsync(new Ping { Text = new string('x', 2 << 20) }));
     }
 
@@ -154,6 +161,56 @@ internal static class ContractTests
         Check.That(errors.Single() is MeshException { Code: "nobody" }, "the loss is reported");
     }
 
+    public static async Task CallOnADeadLinkIsReportedWhenTheChannelCloses(Scene scene)
+    {
+        const string Arguments = "node test --open --json --listen 127.0.0.1:0 --resolver none";
+        string command = Environment.GetEnvironmentVariable("NATIVE_MEMBER")!;
+        using Process member = Process.Start(new ProcessStartInfo(command, Arguments) { UseShellExecute = false, RedirectStandardOutput = true })!;
+        var errors = new List<Exception>();
+        IBoard proxy;
+        try
+        {
+            MeshOptions options = scene.Options("ann");
+            options.Resolvers[0] = "static:" + Regex.Match((await member.StandardOutput.ReadLineAsync())!, @"127\.0\.0\.1:\d+").Value;
+            PeerChannelFactory<IBoard> factory = scene.Own(new PeerChannelFactory<IBoard>(Address, options));
+            factory.Error += (_, error) => errors.Add(error.GetException());
+            proxy = factory.OpenChannel();
+            await Check.EventuallyAsync(() => ((IClientChannel)proxy).GetProperty<IOnlineStatus>().IsOnline);
+        }
+        finally
+        {
+            member.Kill();
+        }
+        var channel = (IClientChannel)proxy;
+        do
+        {
+            proxy.Draw(null, 1);
+            await Task.Delay(TimeSpan.FromSeconds(1));
+        }
+        while (channel.GetProperty<IOnlineStatus>().IsOnline);
+        channel.Close();
+        Check.That(errors.Single() is MeshException { Code: "nobody" }, "the loss is reported");
+    }
+
+    public static async Task InstanceThatFallsBehindLosesNoCalls(Scene scene)
+    {
+        await scene.JoinAsync("seed");
+        var resumed = new TaskCompletionSource<bool>(TaskCreationOptions.RunContinuationsAsynchronously);
+        var board = new Board { PingEnd = resumed.Task };
+        await OpenAsync(scene, board, "ann");
+        IBoard sender = scene.Own(new PeerChannelFactory<IBoard>(Address, scene.Options("ann"))).OpenChannel();
+        // Together they exceed a subscription's queue.
+        const int Count = 40;
+        Task sent = Task.WhenAll([.. Enumerable.Range(0, Count).Select(number => sender.PingAsync(new Ping { Text = $"{number} ".PadRight(500_000) }))]);
+        await Task.WhenAny(sent, Task.Delay(TimeSpan.FromSeconds(5)));
+        resumed.SetResult(true);
+        for (int number = 0; number < Count; number++)
+        {
+            Check.Equal((await board.Calls.NextAsync()).Split([' '], 2)[0], $"{number}");
+        }
+        await sent;
+    }
+
     public static async Task ChannelFaultsWhenItsNodeLeaves(Scene scene)
     {
         await scene.JoinAsync("seed");
@@ -205,13 +262,15 @@ internal static class ContractTests
     {
         public Inbox<string> Calls { get; } = new();
 
+        public Task PingEnd { get; set; } = Task.CompletedTask;
+
         public void Draw(Shape? shape, int layer) =>
             Calls.Add(layer < 0 ? throw new ArgumentOutOfRangeException(nameof(layer)) : $"{shape?.GetType().Name} {layer}");
 
         public Task PingAsync(Ping ping)
         {
             Calls.Add($"{ping.Text} {ping.Hops}");
-            return Task.CompletedTask;
+            return PingEnd;
         }
     }
 

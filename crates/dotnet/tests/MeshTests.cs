@@ -30,6 +30,23 @@ internal static class MeshTests
         Check.Equal((message.Key, message.Id, message.Headers.Single().Value, message.Sequence), ("k\0\n", "7", Awkward, 301L));
     }
 
+#if !NET
+    public static async Task UnloadingAnAppDomainClosesItsNodes(Scene scene)
+    {
+        AppDomain domain = AppDomain.CreateDomain("application", null, AppDomain.CurrentDomain.SetupInformation);
+        domain.SetData("store", scene.Folder);
+        domain.DoCallBack(JoinAndForget);
+        await Check.ThrowsAsync<JoinException>(() => JoinWithStoreAsync(scene.Folder));
+        AppDomain.Unload(domain);
+        scene.Own(await JoinWithStoreAsync(scene.Folder));
+    }
+
+    private static void JoinAndForget() => JoinWithStoreAsync((string)AppDomain.CurrentDomain.GetData("store")).Wait();
+
+    private static Task<Mesh> JoinWithStoreAsync(string store) =>
+        Mesh.JoinAsync("test", new MeshOptions { Open = true, Listen = "127.0.0.1:0", Resolvers = { "none" }, Store = store });
+#endif
+
     public static async Task StoreKeepsHistoryAndLatestValuesAcrossARestart(Scene scene)
     {
         MeshOptions options = scene.Options("archive");

@@ -90,11 +90,11 @@ internal sealed class ContractChannel
         status.Stop();
         subscription?.Dispose();
         shared?.Mesh.Left -= Fault;
-        shared?.Dispose();
+        bool isConfirmed = shared?.Release() ?? true;
         state = State.Closed;
-        if (status.HasUnsentCalls)
+        if (status.HasUnsentCalls || !isConfirmed)
         {
-            binding.Report(new MeshException($"no other member was connected, so the last calls in {binding.Channel} stayed in this process", "nobody"));
+            binding.Report(new MeshException($"the last calls in {binding.Channel} may not have reached another member, because none was connected or answered", "nobody"));
         }
         Raise("Closed");
     }
@@ -107,14 +107,15 @@ internal sealed class ContractChannel
             channel = joined.Mesh.Channel(binding.Channel);
             if (binding.Receiver is not null)
             {
-                subscription = channel.SubscribeAsync(null, cancellationToken).GetAwaiter().GetResult();
+                // As in WCF, a slow instance slows the senders down.
+                subscription = channel.SubscribeAsync(new SubscribeOptions { Lossless = true }, cancellationToken).GetAwaiter().GetResult();
             }
             // As in WCF, a program that opens a channel, calls and closes reaches the members that are there.
             Task.WaitAny([joined.FirstSearch, Task.Delay(Timeout.Infinite, cancellationToken)], CancellationToken.None);
         }
         catch
         {
-            joined.Dispose();
+            joined.Release();
             throw;
         }
         shared = joined;

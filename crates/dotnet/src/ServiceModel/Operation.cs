@@ -1,5 +1,6 @@
 using System.Globalization;
 using System.Reflection;
+using System.Runtime.ExceptionServices;
 using System.Runtime.Serialization;
 using System.Xml;
 
@@ -69,7 +70,7 @@ internal sealed class Operation
             writer.WriteStartElement(Name.Name, Name.Namespace);
             for (int index = 0; index < parts.Length; index++)
             {
-                parts[index].Serializer.WriteObject(writer, values[index]);
+                parts[index].Write(writer, values[index]);
             }
             writer.WriteEndElement();
         }
@@ -183,6 +184,19 @@ internal sealed class Operation
             KnownTypes = operation.knownTypes,
             MaxItemsInObjectGraph = ObjectsMax,
         });
+
+        public void Write(XmlDictionaryWriter writer, object? value)
+        {
+            try
+            {
+                Serializer.WriteObject(writer, value);
+            }
+            catch (TargetInvocationException error) when (error.InnerException is not null)
+            {
+                // Mono's serializer uses reflection, and does not unwrap its own errors.
+                ExceptionDispatchInfo.Capture(error.GetBaseException()).Throw();
+            }
+        }
 
         public object? Get(object message) => member is FieldInfo field ? field.GetValue(message) : ((PropertyInfo)member!).GetValue(message);
 

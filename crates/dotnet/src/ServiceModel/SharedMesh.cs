@@ -4,10 +4,13 @@ using PeerChannel.Interop;
 namespace PeerChannel.ServiceModel;
 
 /// <summary>A node that all channels with the same mesh and options share, as in WCF. The last one leaves the mesh.</summary>
-internal sealed class SharedMesh : IDisposable
+internal sealed class SharedMesh
 {
     /// <summary>How long a new node waits for the mesh before it continues alone (a guess).</summary>
     private static readonly TimeSpan MembersTimeout = TimeSpan.FromSeconds(5);
+
+    /// <summary>The same as for <see cref="Mesh.Dispose"/>.</summary>
+    private static readonly TimeSpan LeaveTimeout = TimeSpan.FromSeconds(2);
 
     private static readonly ConcurrentDictionary<string, Slot> Slots = new();
 
@@ -26,7 +29,7 @@ internal sealed class SharedMesh : IDisposable
     /// <summary>Completes when the node knows the members, or has found none in time.</summary>
     public Task FirstSearch { get; }
 
-    /// <summary>Returns the node for the options of a join. The caller disposes it once.</summary>
+    /// <summary>Returns the node for the options of a join. The caller releases it once.</summary>
     public static SharedMesh Acquire(JsonObject options, CancellationToken cancellationToken)
     {
         Slot slot = Slots.GetOrAdd(Convert.ToBase64String(JsonWriter.Command("join", options)), _ => new Slot());
@@ -41,15 +44,35 @@ internal sealed class SharedMesh : IDisposable
         }
     }
 
-    public void Dispose()
+    /// <summary>Returns false if the node has left with messages that no other member has confirmed.</summary>
+    public bool Release()
     {
         // Leaving is within the lock, so that the port is free for the next join.
         lock (slot)
         {
-            if (--users == 0)
-            {
-                Mesh.Dispose();
-            }
+            return --users > 0 || Leave();
+        }
+    }
+
+    private bool Leave()
+    {
+        try
+        {
+            Mesh.LeaveAsync(LeaveTimeout).GetAwaiter().GetResult();
+            return true;
+        }
+        catch (LeaveException)
+        {
+            return false;
+        }
+        catch (MeshClosedException)
+        {
+            // It had left already, which has faulted its channels.
+            return true;
+        }
+        finally
+        {
+            Mesh.Dispose();
         }
     }
 
