@@ -1,5 +1,5 @@
 /*
- * A stand-in for bcryptprimitives.dll, which lets the command run under Wine 8. It is only for the check.
+ * A stand-in for bcryptprimitives.dll, which lets the command and the C library run under Wine 8 in the checks.
  *
  * Wine 8 lacks that library, from which Rust's std takes random bytes. It also rejects two socket options that
  * quinn uses, so the library redirects the program's calls for those.
@@ -34,9 +34,10 @@ static int WINAPI get_option(SOCKET socket, int level, int name, char *value, in
     return result;
 }
 
-/* Replaces a function in the program's import table. */
+/* Replaces a function in the import table of the C library if that is loaded, and otherwise in the program's. */
 static void redirect(const char *function, ULONG_PTR replacement) {
-    BYTE *base = (BYTE *)GetModuleHandleW(NULL);
+    HMODULE module = GetModuleHandleW(L"peerchannel_c.dll");
+    BYTE *base = (BYTE *)(module ? module : GetModuleHandleW(NULL));
     IMAGE_NT_HEADERS *headers = (void *)(base + ((IMAGE_DOS_HEADER *)base)->e_lfanew);
     DWORD imports = headers->OptionalHeader.DataDirectory[IMAGE_DIRECTORY_ENTRY_IMPORT].VirtualAddress;
     for (IMAGE_IMPORT_DESCRIPTOR *library = (void *)(base + imports); library->Name; library++) {

@@ -56,10 +56,16 @@ pub(crate) fn bench(args: &[&str]) -> Result<(), String> {
     if let Some(what) = missing_for_dotnet() {
         return Err(format!("bench dotnet: {what}"));
     }
-    process::run(&mut cargo(&["build", "--locked", "--release", "--package", "peerchannel-c"]))?;
     let folder = scratch()?;
-    archive_for_host(&target_dir()?.join("release"), folder.path())?;
-    pack_nuget(folder.path())?;
+    let args = if let ["--nuget", file, rest @ ..] = args {
+        copy_into(Path::new(file), folder.path())?;
+        rest
+    } else {
+        process::run(&mut cargo(&["build", "--locked", "--release", "--package", "peerchannel-c"]))?;
+        archive_for_host(&target_dir()?.join("release"), folder.path())?;
+        pack_nuget(folder.path())?;
+        args
+    };
     let mut build = dotnet("build", "bench", folder.path());
     process::run(
         build.args(["--configuration", "Release", "--packages"]).arg(folder.path().join("packages")),

@@ -76,8 +76,8 @@ usage: cargo xtask COMMAND
                                  the low-power preset; 16 min (needs root and nft); --check as above
   bench python [--quick]         the Python package beside eclipse-zenoh and nats-py (needs nats-server
                                  and openssl); --check as above
-  bench dotnet [--wheel FILE] [--quick]
-                                 the NuGet package beside the Python package, or beside that wheel
+  bench dotnet [--nuget FILE] [--wheel FILE] [--quick]
+                                 the NuGet package beside the Python package, built or from those files
   bench mqtt [ROW...] [--runs N] [--window N] [--store]
                                  an MQTT listener beside Mosquitto, which must be on the PATH
   bench wire [FILTER]            encoding and decoding (criterion)

@@ -59,6 +59,10 @@ impl Binary {
                 command.args(["--", "-L"]).arg(windows_startup_objects(target_dir)?);
             }
         }
+        if is_linux && matches!(product, Product::Library) {
+            // Zig would strip all symbols, which profilers and the suppressions for valgrind need.
+            command.args(["--", "-Cstrip=none"]);
+        }
         eprintln!("$ {}", process::shown(&command));
         let messages = process::output(&mut command)?;
 

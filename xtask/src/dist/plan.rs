@@ -72,7 +72,14 @@ impl Artifact {
             Self::Windows => &["wine", "mosquitto_pub", "unzip"],
             Self::Wheels => &["qemu-aarch64-static", "mmdebstrap", "python3"],
             Self::Sdist => &["python3"],
-            Self::C => &["pkg-config", "valgrind"],
+            Self::C => &[
+                "pkg-config",
+                "valgrind",
+                "wine",
+                "qemu-aarch64-static",
+                "aarch64-linux-gnu-gcc",
+                "arm-linux-gnueabihf-gcc",
+            ],
             Self::Nuget => &["curl"],
             Self::Macos | Self::Npm | Self::Crates => &[],
         }
