@@ -1,4 +1,4 @@
-# Builds the files of a release for a version tag, and attaches them to a draft. See docs/releasing.md.
+# Builds the files of a release for a version tag, and attaches them to a draft. See docs/internals/releasing.md.
 name: release
 
 on:

@@ -16,7 +16,7 @@ pub(crate) const SYSTEMS: [&str; 2] = ["x86_64-pc-windows-msvc", "aarch64-apple-
 pub(crate) const WASM: &str = "wasm32-unknown-unknown";
 const TARGETS: [&str; 3] = [SYSTEMS[0], SYSTEMS[1], WASM];
 
-/// The parts of the library that an application can omit (docs/single-crates.md).
+/// The parts of the library that an application can omit (docs/reference/single-crates.md).
 const OPTIONAL_PARTS: [&str; 3] = ["network-events", "store", "websocket"];
 
 /// Environment variable with the directory of a toolchain to use instead of the active one.

@@ -50,6 +50,6 @@ fn require_tools(plan: &Plan) -> Result<(), String> {
     if missing.is_empty() {
         Ok(())
     } else {
-        Err(format!("dist: install {}; docs/releasing.md says how", missing.join(", ")))
+        Err(format!("dist: install {}; docs/internals/releasing.md says how", missing.join(", ")))
     }
 }

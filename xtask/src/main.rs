@@ -59,7 +59,7 @@ usage: cargo xtask COMMAND
                                  --old-binary uses FILE instead of building a release (default: 0.1.0)
   bench [ROW...] [--quick]       this library beside raw quinn, zenoh and iroh-gossip; a long first
                                  build. `--help` names the options. --check fails on a missed target;
-                                 --record writes the figures into docs/performance.md
+                                 --record writes the figures into docs/internals/performance.md
   bench resolver [--quick]       the directory service; --record as above
   bench durable [engines | jobs] [--quick]
                                  durable publish and replay beside NATS JetStream (needs nats-server),
@@ -109,7 +109,7 @@ usage: cargo xtask COMMAND
                                  build a release into target/artifacts: linux, deb, image, windows,
                                  macos, wheels, sdist, npm, c, nuget and crates. --check also installs
                                  and runs each (needs root); --debug does not optimize. See
-                                 docs/releasing.md
+                                 docs/internals/releasing.md
   package [--verify]             pack every crate that is published (and build it from the package)
   package --install [--target-dir DIR]
                                  pack, install the command from the packages and from git into a

@@ -1,4 +1,4 @@
-//! Recording of a benchmark run's results in docs/performance.md.
+//! Recording of a benchmark run's results in docs/internals/performance.md.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::root;
 
-const PAGE: &str = "docs/performance.md";
+const PAGE: &str = "docs/internals/performance.md";
 
 /// Systems in the order of their columns, with their headings.
 const COLUMNS: [(&str, &str); 8] = [
@@ -23,7 +23,7 @@ const COLUMNS: [(&str, &str); 8] = [
     ("password", "ours, password"),
 ];
 
-/// Replaces one section of docs/performance.md with the results of a run of `cargo xtask bench ARGS`.
+/// Replaces one section of docs/internals/performance.md with the results of a run of `cargo xtask bench ARGS`.
 pub(crate) fn record(section: &str, figures: &Path, args: &[&str]) -> Result<(), String> {
     let read = |file: &Path| fs::read_to_string(file).map_err(|e| format!("{}: {e}", file.display()));
     let run = serde_json::from_str(&read(figures)?).map_err(|e| format!("{}: {e}", figures.display()))?;

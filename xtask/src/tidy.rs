@@ -91,15 +91,15 @@ fn named_tests(files: &[Source]) -> Result<Vec<Finding>, String> {
     let tests = Tests::new(files, last.as_ref().map(|last| last.outcomes.as_str()), &is_newer);
     let find = |name: &str| files.iter().find(|file| file.name == name);
     let mut findings = Vec::new();
-    for guarantees in ["docs/guarantees.md", "docs/feature-guarantees.md"].into_iter().filter_map(find) {
+    for guarantees in ["docs/reference/guarantees.md", "docs/reference/feature-guarantees.md"].into_iter().filter_map(find) {
         findings.extend(promises::check(guarantees, &tests));
     }
-    if let Some(parity) = find("docs/parity.md") {
+    if let Some(parity) = find("docs/reference/parity.md") {
         findings.extend(parity::check(parity, &tests));
         let skipped_rows = parity::skipped_rows(parity, &tests);
         if !skipped_rows.is_empty() {
             let rows = skipped_rows.join(", ");
-            println!("tidy: docs/parity.md: the last run skipped all tests of the rows {rows}: see its list");
+            println!("tidy: docs/reference/parity.md: the last run skipped all tests of the rows {rows}: see its list");
         }
     }
     Ok(findings)

@@ -2,7 +2,7 @@
 //! message store with fjall.
 //!
 //! Every server and client is a separate process on loopback: this program re-executes itself with `role`.
-//! docs/performance.md has the method and the figures. The benchmarks run on Linux, which reports peak
+//! docs/internals/performance.md has the method and the figures. The benchmarks run on Linux, which reports peak
 //! memory.
 
 mod compare;

@@ -1,7 +1,7 @@
 //! A benchmark that compares this library with raw QUIC, iroh-gossip, gossipsub and zenoh on the same
 //! workloads.
 //!
-//! `cargo xtask bench` builds and runs it; docs/performance.md has the method. Every system is a
+//! `cargo xtask bench` builds and runs it; docs/internals/performance.md has the method. Every system is a
 //! [`contender::Contender`]. Every workload is generic over the system and counts deliveries in one
 //! [`tally::Tally`]. Each run is a separate process.
 

@@ -1,4 +1,4 @@
-//! The conversion of the library's errors to the classes that docs/c.md lists.
+//! The conversion of the library's errors to the classes that docs/reference/c.md lists.
 
 use std::fmt::Display;
 

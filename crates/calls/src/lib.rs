@@ -7,7 +7,7 @@
 //! library's bounded queue, which reports the overflow.
 //!
 //! The *host* chooses the ids, runs the calls and passes on their replies. The hosts are the WebAssembly module
-//! in `crates/js` and the C library in `crates/c`. docs/c.md specifies the commands.
+//! in `crates/js` and the C library in `crates/c`. docs/reference/c.md specifies the commands.
 //!
 //! ```
 //! # tokio::runtime::Builder::new_current_thread().build()?.block_on(async {

@@ -11,7 +11,7 @@ use peerchannel::{ChannelName, Epoch, Incoming, MeshEvent, Message, NodeId};
 use serde_json::{Value, json};
 
 /// Writes messages without the bytes of their key and payload. Each is an array, which is smaller and faster to
-/// parse than an object; docs/c.md names the elements.
+/// parse than an object; docs/reference/c.md names the elements.
 #[derive(Default)]
 pub(crate) struct MessageHeads {
     /// The stream of the last message, which the next usually shares.

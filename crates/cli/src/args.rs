@@ -363,7 +363,7 @@ One JSON object per line, events on stdout, commands on stdin:
   {\"cmd\":\"filter\",\"channel\":\"c\",\"verdict\":\"none|local|remote|local_and_remote\",\"contains\":\"text\"}
 Any payload may be given as payload_base64 instead. A command with a `ref` of any type is always answered,
 and the answer repeats the `ref`. A malformed command is answered by an `error` event.
-The node stays in the mesh when stdin ends. docs/json.md describes every command, event and field.
+The node stays in the mesh when stdin ends. docs/reference/json.md describes every command, event and field.
 Messages that are unacknowledged when the node leaves are listed in `uncommitted` events, and the exit
 status is 1. With --lossless it is also 1 after any loss of incoming messages.")]
 pub(crate) struct NodeArgs {

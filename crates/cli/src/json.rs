@@ -1,6 +1,6 @@
 //! The JSON lines that `peerchannel node --json` writes to stdout.
 //!
-//! This is a contract with scripts: fields may be added, but never renamed. docs/json.md describes each
+//! This is a contract with scripts: fields may be added, but never renamed. docs/reference/json.md describes each
 //! field, and the `documented` tests check it against this file. Reasons are the machine-readable codes in
 //! `words`; the human-readable text is in `detail`.
 

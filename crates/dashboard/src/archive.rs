@@ -1,4 +1,4 @@
-//! The archives in a [`Topology`](crate::Topology), in their JSON form (docs/dashboard.md).
+//! The archives in a [`Topology`](crate::Topology), in their JSON form (docs/operate/dashboard.md).
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
 //! The members and links of a mesh at one moment. Serialized, these types are the JSON of
-//! `peerchannel topology` (docs/dashboard.md).
+//! `peerchannel topology` (docs/operate/dashboard.md).
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -17,7 +17,7 @@ after(() => rmSync(project, { recursive: true, force: true }));
 /** The package of a release, which `cargo xtask dist --check npm` tests in place of a new one. */
 const TARBALL = process.env.PEERCHANNEL_JS_TARBALL;
 
-const MANUAL = readFileSync(join(h.PACKAGE, "../../docs/javascript.md"), "utf8");
+const MANUAL = readFileSync(join(h.PACKAGE, "../../docs/reference/javascript.md"), "utf8");
 
 function examples(language) {
   return [...MANUAL.matchAll(new RegExp(`^\`\`\`${language}\n(.*?)^\`\`\``, "gms"))].map(

@@ -5,7 +5,7 @@
 //! messages, wills and persistent sessions are latest values, so a client can continue at any listener. A listener
 //! that has no neighbor is a complete broker.
 //!
-//! The manual's page `docs/mqtt.md` has the mapping, the guarantees and the limits.
+//! The manual's page `docs/reference/mqtt.md` has the mapping, the guarantees and the limits.
 //!
 //! # Examples
 //! ```

@@ -6,7 +6,7 @@
 //! or the member gets a loss report.
 //!
 //! This example runs two nodes in one process, which find each other by address. For machines on one LAN,
-//! omit the `listen` and `resolver` options. `docs/tutorial.md` in the repository builds a larger program
+//! omit the `listen` and `resolver` options. `docs/start/tutorial.md` in the repository builds a larger program
 //! step by step.
 //!
 //! ```

@@ -63,7 +63,7 @@ def test_the_readme_example_publishes(run, kitchen, tmp_path):
 
 
 def test_the_examples_of_the_guide_work(run, kitchen, tmp_path):
-    guide = examples(PACKAGE / "../../docs/python.md", tmp_path)
+    guide = examples(PACKAGE / "../../docs/reference/python.md", tmp_path)
     publisher, subscriber, listener, server, biller, farm, sender, broker, operator = guide
     output(run(publisher))
     assert run(subscriber).stdout.readline() == "sensors/attic 21.5\n"

@@ -2,7 +2,7 @@
 //!
 //! Cubic treats every loss as congestion, so 1 % random loss limits it to a tenth of a typical home link. The
 //! tolerant variant reports a loss to Cubic only if the `loss` module attributes it to congestion.
-//! docs/nat.md has the measurements.
+//! docs/operate/nat.md has the measurements.
 
 mod loss;
 #[cfg(test)]

@@ -129,5 +129,5 @@ struct Readme;
 
 /// Runs the example of the single-crate guide.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/single-crates.md")]
+#[doc = include_str!("../../../docs/reference/single-crates.md")]
 struct SingleCrates;

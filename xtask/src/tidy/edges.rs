@@ -1,4 +1,4 @@
-//! The `tidy` rule that enforces the table of allowed crate dependencies in docs/architecture.md.
+//! The `tidy` rule that enforces the table of allowed crate dependencies in docs/internals/architecture.md.
 
 use serde_json::Value;
 
@@ -248,7 +248,7 @@ pub(crate) fn check(metadata: &Value) -> Vec<Finding> {
             |advice| Finding { file: format!("Cargo.toml of {name}"), line: 0, rule: "crate edge", advice };
         let Some(allowed) = TABLE.iter().find(|row| row.package == name) else {
             findings.push(finding(
-                "add the crate to the table in xtask/src/tidy/edges.rs and to docs/architecture.md".into(),
+                "add the crate to the table in xtask/src/tidy/edges.rs and to docs/internals/architecture.md".into(),
             ));
             continue;
         };

@@ -1,9 +1,9 @@
-//! The `tidy` rule that docs/parity.md has no missing row or empty cell, and that every test it cites exists.
+//! The `tidy` rule that docs/reference/parity.md has no missing row or empty cell, and that every test it cites exists.
 
 use super::named_tests::Tests;
 use super::{Finding, Source};
 
-/// For each table in docs/parity.md, the prefix of its row numbers and its expected number of rows.
+/// For each table in docs/reference/parity.md, the prefix of its row numbers and its expected number of rows.
 const TABLES: [(&str, usize); 3] = [("", 123), ("W", 19), ("S", 17)];
 
 /// Number of cells in a row: number, feature, verdict, implementation and tests.
@@ -95,7 +95,7 @@ mod tests {
     use crate::tidy::named_tests::of;
 
     fn findings(text: &str) -> Vec<String> {
-        let parity = Source { name: "docs/parity.md".into(), text: text.into() };
+        let parity = Source { name: "docs/reference/parity.md".into(), text: text.into() };
         let tests = of("crates/a/tests/a.rs", "#[test]\nfn it_works() {}\n", None);
         check(&parity, &tests).into_iter().map(|finding| finding.advice).collect()
     }
@@ -122,7 +122,7 @@ mod tests {
     fn parity_row_is_listed_if_all_of_its_tests_were_skipped() {
         let row = |number, tests| format!("| {number} | a thing | same | `x` | {tests} |\n");
         let text = row(1, "`one`") + &row(2, "`one`, `other`") + &row(3, "`other`") + &row(4, "–");
-        let parity = Source { name: "docs/parity.md".into(), text };
+        let parity = Source { name: "docs/reference/parity.md".into(), text };
         let tests = "#[test]\nfn one() {}\n#[test]\nfn other() {}\n";
         let tests = of("crates/a/tests/a.rs", tests, Some("skipped one\nok other"));
         assert_eq!(skipped_rows(&parity, &tests), ["1"]);

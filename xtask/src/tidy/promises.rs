@@ -37,7 +37,7 @@ mod tests {
 
     fn findings(row: &str) -> Vec<String> {
         let tests = of("crates/a/tests/a.rs", "#[test]\nfn it_comes_once_and_in_order() {}\n", None);
-        let found = check(&Source { name: "docs/guarantees.md".into(), text: row.into() }, &tests);
+        let found = check(&Source { name: "docs/reference/guarantees.md".into(), text: row.into() }, &tests);
         found.into_iter().map(|finding| finding.advice).collect()
     }
 

@@ -49,7 +49,7 @@ const WORDS: &[Words] = &[
     },
     Words {
         rule: "effect in the core",
-        advice: "the core takes time, chance and facts as arguments and iterates in order: docs/architecture.md",
+        advice: "the core takes time, chance and facts as arguments and iterates in order: docs/internals/architecture.md",
         applies: |name| name.starts_with("crates/mesh/src/") || name.starts_with("crates/catchup/src/"),
         words: &[
             "Instant::now",

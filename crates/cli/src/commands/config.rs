@@ -151,9 +151,9 @@ mod tests {
 
     #[test]
     fn template_in_docs_matches_config_default_output() {
-        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
+        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
         let documented = std::fs::read_to_string(path).unwrap();
         let block = format!("```toml\n{}\n```\n", default_text().unwrap().trim_end());
-        assert!(documented.contains(&block), "docs/configuration.md lacks what `config default` prints");
+        assert!(documented.contains(&block), "docs/reference/configuration.md lacks what `config default` prints");
     }
 }

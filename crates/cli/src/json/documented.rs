@@ -1,15 +1,15 @@
-//! Tests that docs/json.md documents exactly the events, commands, fields and reason codes that the code has.
+//! Tests that docs/reference/json.md documents exactly the events, commands, fields and reason codes that the code has.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 use crate::commands::node_request_words as request_words;
 
-/// The sources whose string literals are the codes that docs/json.md must list.
+/// The sources whose string literals are the codes that docs/reference/json.md must list.
 const WORDS: &str =
     concat!(include_str!("words.rs"), include_str!("../../../peerchannel/src/types/codes.rs"));
 
-/// A section of docs/json.md, with the fields and examples of one command or event.
+/// A section of docs/reference/json.md, with the fields and examples of one command or event.
 #[derive(Debug, Default)]
 struct Section {
     fields: BTreeSet<String>,
@@ -17,11 +17,11 @@ struct Section {
 }
 
 fn document() -> String {
-    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/json.md");
+    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/json.md");
     std::fs::read_to_string(path).unwrap()
 }
 
-/// Parses the third-level sections under the heading `part` ("Commands" or "Events") of docs/json.md.
+/// Parses the third-level sections under the heading `part` ("Commands" or "Events") of docs/reference/json.md.
 fn sections(part: &str) -> BTreeMap<String, Section> {
     let text = document();
     let part = text.split("\n## ").find(|text| text.starts_with(part)).unwrap();
@@ -327,13 +327,13 @@ fn node_help_matches_commands_and_fields() {
     assert_eq!(shown, request_words::commands());
 }
 
-/// Checks that every reason code that a script may see appears in backticks in docs/json.md.
+/// Checks that every reason code that a script may see appears in backticks in docs/reference/json.md.
 #[test]
 fn every_reason_code_is_documented() {
     let text = document();
     let mut count = 0;
     for word in WORDS.split('"').skip(1).step_by(2) {
-        assert!(text.contains(&format!("`{word}`")), "the word {word:?} is not in docs/json.md");
+        assert!(text.contains(&format!("`{word}`")), "the word {word:?} is not in docs/reference/json.md");
         count += 1;
     }
     assert!(count > 40, "{count} words found: does words.rs look different now?");

@@ -300,7 +300,7 @@ impl GroupLine {
     /// The number of variants.
     pub(super) const KINDS: usize = 9;
 
-    /// Returns samples with every field of every variant, for the comparison with docs/json.md.
+    /// Returns samples with every field of every variant, for the comparison with docs/reference/json.md.
     pub(super) fn samples() -> Vec<Self> {
         let text = String::new;
         let reference = || Some(Value::from(1));

@@ -1,4 +1,4 @@
-//! The machine-readable codes in JSON lines. docs/json.md explains each.
+//! The machine-readable codes in JSON lines. docs/reference/json.md explains each.
 
 use peerchannel::error::PublishRejectReason;
 use peerchannel::{

@@ -200,7 +200,7 @@ mod full {
     use super::*;
 
     /// Checks that a transfer's memory use is bounded. Set `PEERCHANNEL_FILE_MIB=1024` to use the file size
-    /// cited in docs/feature-guarantees.md.
+    /// cited in docs/reference/feature-guarantees.md.
     #[test]
     fn memory_does_not_grow_with_file_size() {
         let size = std::env::var("PEERCHANNEL_FILE_MIB").map_or(FILE_MIB, |text| text.parse().unwrap());

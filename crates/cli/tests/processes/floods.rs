@@ -1,7 +1,7 @@
 //! Tests that flood a member with traffic from unauthenticated peers. They measure the flood's cost to the
 //! member, relative to a normal load of 1000 messages per second, and check that the mesh keeps working.
 //!
-//! `cargo test --workspace --test processes floods::full -- --nocapture` prints the table of docs/attacks.md.
+//! `cargo test --workspace --test processes floods::full -- --nocapture` prints the table of docs/internals/attacks.md.
 //! The figures come from `/proc`, so these tests run only on Linux.
 
 use std::collections::HashMap;
@@ -296,7 +296,7 @@ mod full {
         }
         let grown = bob.memory_max().unwrap().saturating_sub(idle);
         println!("memory: {} MB, {} MB more than idle", bob.memory_max().unwrap() >> 20, grown >> 20);
-        // The real cost is measured on an idle machine (docs/attacks.md). On a shared one, this test can only
+        // The real cost is measured on an idle machine (docs/internals/attacks.md). On a shared one, this test can only
         // detect unbounded cost.
         println!("worst: {worst:.2}, at most {FACTOR} is wanted");
         assert!(worst <= 5.0 * FACTOR, "{worst:.2} times the work of {PER_SECOND} messages a second");

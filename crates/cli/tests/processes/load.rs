@@ -232,7 +232,7 @@ mod full {
     use super::*;
 
     /// Set `PEERCHANNEL_MESSAGES=20000` to run this test with twenty times the default load
-    /// (docs/testing.md).
+    /// (docs/internals/testing.md).
     #[test]
     fn survivors_lose_nothing_when_3_of_10_nodes_are_killed() {
         let count = std::env::var("PEERCHANNEL_MESSAGES").map_or(MESSAGES, |text| text.parse().unwrap());

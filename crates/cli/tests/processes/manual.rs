@@ -22,17 +22,17 @@ fn readme_examples_work() {
 
 #[test]
 fn getting_started_examples_work() {
-    check("getting_started_examples_work", include_str!("../../../../docs/getting-started.md"));
+    check("getting_started_examples_work", include_str!("../../../../docs/start/getting-started.md"));
 }
 
 #[test]
 fn permissions_examples_work() {
-    check("permissions_examples_work", include_str!("../../../../docs/permissions.md"));
+    check("permissions_examples_work", include_str!("../../../../docs/reference/permissions.md"));
 }
 
 #[test]
 fn sealed_channels_examples_work() {
-    check("sealed_channels_examples_work", include_str!("../../../../docs/sealed-channels.md"));
+    check("sealed_channels_examples_work", include_str!("../../../../docs/reference/sealed-channels.md"));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Tests that a node's metrics and log events match docs/observability.md exactly.
+//! Tests that a node's metrics and log events match docs/operate/observability.md exactly.
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
@@ -12,12 +12,12 @@ use crate::common::{ONLINE, Place, Proc, peerchannel, run};
 /// Time within which the metrics endpoint is expected to reflect a change in the node.
 const FRESH: Duration = Duration::from_secs(5);
 
-const DOCUMENT: &str = include_str!("../../../../docs/observability.md");
+const DOCUMENT: &str = include_str!("../../../../docs/operate/observability.md");
 
-/// The heading in docs/observability.md above the metrics that only some nodes export.
+/// The heading in docs/operate/observability.md above the metrics that only some nodes export.
 const OPTIONAL: &str = "\n### Store, outbox and certificate\n";
 
-/// Returns the backticked names in the first column of the table under `heading` in docs/observability.md.
+/// Returns the backticked names in the first column of the table under `heading` in docs/operate/observability.md.
 pub(crate) fn documented(heading: &str) -> BTreeSet<&'static str> {
     let (_, section) = DOCUMENT.split_once(heading).unwrap();
     let section = section.split("\n##").next().unwrap();
@@ -169,7 +169,7 @@ fn log_events_use_documented_names() {
         log.split("event=\"").skip(1).filter_map(|rest| rest.split('"').next()).collect();
     let documented = documented("\n## Log");
     let unknown: Vec<_> = logged.difference(&documented).collect();
-    assert!(unknown.is_empty(), "not in docs/observability.md: {unknown:?}");
+    assert!(unknown.is_empty(), "not in docs/operate/observability.md: {unknown:?}");
     for name in [
         "joined",
         "resolved",

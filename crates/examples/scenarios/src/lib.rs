@@ -42,15 +42,15 @@ pub fn stdin_lines() -> Lines<BufReader<Stdin>> {
 
 /// Runs the example of the getting-started guide.
 #[cfg(doctest)]
-#[doc = include_str!("../../../../docs/getting-started.md")]
+#[doc = include_str!("../../../../docs/start/getting-started.md")]
 struct GettingStarted;
 
 /// Runs the example of the resolver guide.
 #[cfg(doctest)]
-#[doc = include_str!("../../../../docs/custom-resolver.md")]
+#[doc = include_str!("../../../../docs/reference/custom-resolver.md")]
 struct CustomResolver;
 
 /// Compiles the example of the guide to durable channels.
 #[cfg(doctest)]
-#[doc = include_str!("../../../../docs/durable-channels.md")]
+#[doc = include_str!("../../../../docs/reference/durable-channels.md")]
 struct DurableChannels;

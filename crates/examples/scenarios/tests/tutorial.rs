@@ -1,4 +1,4 @@
-//! The program that docs/tutorial.md builds, and a check that the page shows exactly this code.
+//! The program that docs/start/tutorial.md builds, and a check that the page shows exactly this code.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -193,7 +193,7 @@ fn main_succeeds() -> Result {
 
 #[test]
 fn tutorial_shows_this_program() {
-    let page = include_str!("../../../../docs/tutorial.md");
+    let page = include_str!("../../../../docs/start/tutorial.md");
     let blocks: Vec<_> = page.split("```").filter_map(|block| block.strip_prefix("rust\n")).collect();
     let (_, source) = include_str!("tutorial.rs").split_once("\n\n").expect("a file header");
     let (program, _) = source.split_once("\n// The tutorial's program ends here.").expect("an end marker");

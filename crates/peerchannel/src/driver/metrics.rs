@@ -1,6 +1,6 @@
 //! Export of a node's statistics to the recorder that the application installed for the `metrics` crate.
 //!
-//! One table defines all metrics; docs/observability.md lists them. They have the labels `mesh` and `node`,
+//! One table defines all metrics; docs/operate/observability.md lists them. They have the labels `mesh` and `node`,
 //! which distinguish several meshes in a process, and several nodes of one mesh. Without a recorder, nothing
 //! is stored.
 
@@ -302,7 +302,7 @@ mod tests {
 
     #[test]
     fn documented_table_matches_metrics() {
-        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/observability.md");
+        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operate/observability.md");
         let documented = std::fs::read_to_string(path).unwrap();
         let (of_nodes, _) = documented.split_once("## Metrics of a directory").unwrap();
         let rows: Vec<_> = of_nodes.lines().filter(|line| line.starts_with("| `peerchannel_")).collect();
@@ -312,6 +312,6 @@ mod tests {
             format!("| `{}` | {kind} | {unit} | {} |", metric.name, metric.about).replace("|  |", "| |")
         };
         let rows_here: Vec<_> = METRICS.iter().map(row).collect();
-        assert_eq!(rows, rows_here, "docs/observability.md should have:\n{}", rows_here.join("\n"));
+        assert_eq!(rows, rows_here, "docs/operate/observability.md should have:\n{}", rows_here.join("\n"));
     }
 }

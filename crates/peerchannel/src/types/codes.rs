@@ -1,4 +1,4 @@
-//! The stable codes of errors. The command's JSON, Python and JavaScript all use these, and docs/json.md lists them.
+//! The stable codes of errors. The command's JSON, Python and JavaScript all use these, and docs/reference/json.md lists them.
 
 use peerchannel_mesh::{DirectError as DirectFailure, PublishError as Rejection};
 use peerchannel_security::{IssueError, ReinstateFault, SetRightsFault};

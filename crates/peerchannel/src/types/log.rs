@@ -1,7 +1,7 @@
 //! Logging of mesh events, with stable names in the `event` field.
 //!
 //! Every [`MeshEvent`] is also logged at `debug`; serious conditions are logged as warnings where they arise.
-//! The driver's span `mesh` identifies the mesh and the node. docs/observability.md lists the names, with the
+//! The driver's span `mesh` identifies the mesh and the node. docs/operate/observability.md lists the names, with the
 //! corresponding trace records of WCF Peer Channel.
 
 use std::net::SocketAddr;

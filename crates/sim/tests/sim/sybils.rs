@@ -2,7 +2,7 @@
 //! members must still receive every message.
 //!
 //! `PEERCHANNEL_NODES=1000 PEERCHANNEL_SYBILS=0.8 cargo test -p peerchannel-sim --test sim sybils::full -- --nocapture`
-//! tries another mesh size and share of sybils; docs/attacks.md gives the limits. With
+//! tries another mesh size and share of sybils; docs/internals/attacks.md gives the limits. With
 //! `PEERCHANNEL_MINUTES=10`, members publish for at least ten minutes.
 
 use std::str::FromStr;

@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use crate::common::{batch, changes, files, keep, open, stream};
 
-/// The multiple that `docs/store.md` promises.
+/// The multiple that `docs/operate/store.md` promises.
 const WRITTEN_PER_STORED_MAX: u64 = 32;
 
 /// What a record counts in addition to its payload.

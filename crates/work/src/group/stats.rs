@@ -24,7 +24,7 @@ pub struct ConsumerStats {
     pub unsaved: usize,
 }
 
-/// Updates a [`ConsumerStats`] and the corresponding metrics (docs/observability.md).
+/// Updates a [`ConsumerStats`] and the corresponding metrics (docs/operate/observability.md).
 #[derive(Debug)]
 pub(super) struct Recorder {
     stats: ConsumerStats,

@@ -1,5 +1,5 @@
 //! Test helpers that extract command and field names from the JSON parser's error messages. The names are
-//! compared with docs/json.md.
+//! compared with docs/reference/json.md.
 
 use std::collections::BTreeSet;
 

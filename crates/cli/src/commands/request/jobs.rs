@@ -115,7 +115,7 @@ fn size(answer: &Answer) -> usize {
     answer.result.as_ref().map_or_else(|failed| failed.detail.len(), |reply| reply.len())
 }
 
-/// One line of `--json`, as docs/json.md describes it.
+/// One line of `--json`, as docs/reference/json.md describes it.
 #[derive(Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 enum JsonLine<'a> {

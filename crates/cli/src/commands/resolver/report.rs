@@ -112,11 +112,11 @@ mod tests {
 
     #[test]
     fn every_directory_metric_is_documented() {
-        let page = include_str!("../../../../../docs/observability.md");
+        let page = include_str!("../../../../../docs/operate/observability.md");
         for number in NUMBERS {
             let kind = if number.metric.ends_with("_total") { "counter" } else { "gauge" };
             let row = format!("| `{}` | {kind} | {} |", number.metric, number.about);
-            assert!(page.contains(&row), "docs/observability.md lacks\n{row}");
+            assert!(page.contains(&row), "docs/operate/observability.md lacks\n{row}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The output of `store --json`, as docs/json.md describes it.
+//! The output of `store --json`, as docs/reference/json.md describes it.
 
 use std::io::{self, Write};
 

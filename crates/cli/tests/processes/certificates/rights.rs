@@ -6,7 +6,7 @@ use crate::common::ONLINE;
 #[test]
 fn rights_from_openssl_and_from_cert_issue_apply() {
     let Some(bench) = Workbench::new("rights_from_openssl_and_from_cert_issue_apply") else { return };
-    let guide = include_str!("../../../../../docs/permissions.md");
+    let guide = include_str!("../../../../../docs/reference/permissions.md");
     let extensions = guide.split("```toml\n").nth(1).unwrap().split("```").next().unwrap();
     bench.succeed("cert ca .");
     bench.succeed("cert issue . hub --publish news/# --expel");

@@ -1,4 +1,4 @@
-//! Tests of the directory and the dashboard behind nginx, with the configuration of docs/deployment.md.
+//! Tests of the directory and the dashboard behind nginx, with the configuration of docs/operate/deployment.md.
 
 use std::io::{BufRead as _, BufReader};
 
@@ -11,7 +11,7 @@ use crate::common::{ONLINE, PASSWORD, Place, Proc, eventually, run};
 /// Starts nginx with the documented `server` block. Both of its sides are limited to TLS 1.2, which is the
 /// default before nginx 1.23.4.
 fn nginx(host: &Host, place: &Place) -> Daemon {
-    let page = include_str!("../../../../../docs/deployment.md");
+    let page = include_str!("../../../../../docs/operate/deployment.md");
     let server = page.split_once("```nginx").unwrap().1.split_once("```").unwrap().0;
     let made = rcgen::generate_simple_self_signed(["ops.example.org".to_owned()]).unwrap();
     place.secret("tls.crt", &made.cert.pem());

@@ -2,7 +2,7 @@
 //!
 //! It holds stretched keys (`keys`) in one private folder (`folder`). Every operation is best effort: a
 //! failure is logged at debug level, and the join then does the work itself. It holds no peers, because only
-//! the resolvers know whether a peer still belongs to the mesh. docs/security.md gives the threat model.
+//! the resolvers know whether a peer still belongs to the mesh. docs/internals/security.md gives the threat model.
 
 #[cfg_attr(not(unix), path = "unsupported.rs")]
 mod folder;

@@ -1,7 +1,7 @@
 //! A test that runs sixty-four full nodes over a simulated UDP network in virtual time, and compares them
 //! with the simulator.
 //!
-//! `PEERCHANNEL_SEED` seeds node positions, joins, traffic, crashes and the network's RNG (docs/testing.md
+//! `PEERCHANNEL_SEED` seeds node positions, joins, traffic, crashes and the network's RNG (docs/internals/testing.md
 //! lists what it does not determine).
 
 mod directory;

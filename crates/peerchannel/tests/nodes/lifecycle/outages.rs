@@ -11,7 +11,7 @@ use tokio::time::{Instant, advance, sleep};
 use super::world::{World, ms};
 
 /// Time within which all members report a crash, counted from the end of the outage
-/// (docs/feature-guarantees.md).
+/// (docs/reference/feature-guarantees.md).
 const REPORTED_WITHIN: Duration = Duration::from_secs(13);
 
 /// The same time if a member saves power, and may not have noticed the outage.

@@ -2,7 +2,7 @@
 //!
 //! The oracle requires that:
 //! * every stored message is acknowledged in the end, or dead-lettered if its handler always fails;
-//! * a message runs again only after its handler failed, or for a reason in docs/jobs.md: its own worker died before
+//! * a message runs again only after its handler failed, or for a reason in docs/reference/jobs.md: its own worker died before
 //!   the result was saved, an earlier message with its key ran, the mesh was partitioned, or all archives were down;
 //! * if a message with a key runs again, its publisher's later ones run again after it, except in a partition;
 //! * a healthy message becomes a dead letter only after it has used up its attempts as a suspect;
