@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use crate::process::{self, cargo, target_dir, xtask};
 use crate::test::Background;
-use crate::{codegen, compat, cross, js, lint, python, test, tidy, web};
+use crate::{book, codegen, compat, cross, js, lint, python, test, tidy, web};
 
 /// A check, and what it needs.
 #[derive(Clone, Copy)]
@@ -49,6 +49,7 @@ enum Outcome {
 const LINTS: &[Step] = &[
     step("fmt", lint::format),
     step("tidy", tidy::run),
+    step("book", book::build).skipped_if(|| Ok(book::missing())),
     step("codegen --check", || codegen::run(codegen::Mode::Check)),
     step("python lint", python::lint),
     step("web lint", web::lint),

@@ -6,6 +6,7 @@
 mod baseline;
 mod bench;
 mod bindings;
+mod book;
 #[cfg(test)]
 mod checkout;
 mod ci;
@@ -41,8 +42,8 @@ usage: cargo xtask COMMAND
                                  without a filter, also the tests of the other languages;
                                  ends with what was skipped and why. --timings adds a table of
                                  stated against measured times and fails where one is exceeded
-  lint                           formatting, tidy, codegen --check, clippy, and the linters and type
-                                 checkers of Python and JavaScript
+  lint                           formatting, tidy, book, codegen --check, clippy, and the linters and
+                                 type checkers of Python and JavaScript
   ci                             what every change must pass: lint, test, and compat api with the
                                  latest release
   ci --full                      lint, docs, cross, test --full, a fresh npm package, fresh seeds of the
@@ -51,6 +52,8 @@ usage: cargo xtask COMMAND
                                  package's module on wasm32; compiles no C
   tidy                           the rules no compiler checks: crate edges, file heads and sizes,
                                  forbidden words, links between the docs
+  book                           render the manual into target/book; needs mdBook
+  book --update                  write its reference of commands, settings and metrics from the code
   codegen [--check]              compile proto/ into crates/wire/src/generated (or only compare)
   codegen --accept-breaking      the same, and make proto/ the new compatibility baseline
   compat [api|mesh] [--release VERSION|latest] [--old-binary FILE]
@@ -125,6 +128,7 @@ fn main() -> ExitCode {
         ["codegen", "--accept-breaking"] => codegen::run(codegen::Mode::WriteWithBaseline),
         ["codegen", "--check"] => codegen::run(codegen::Mode::Check),
         ["tidy"] => tidy::run(),
+        ["book", rest @ ..] => book::run(rest),
         ["test", rest @ ..] => test::run(rest),
         ["bench", rest @ ..] => bench::run(rest),
         ["netlab", rest @ ..] => netlab::run(rest),

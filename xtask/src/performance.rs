@@ -43,20 +43,14 @@ fn table(run: &Value) -> String {
     let is_measured = |name: &str| rows.iter().any(|row| !medians(row, name).is_empty());
     let columns: Vec<_> = COLUMNS.into_iter().filter(|(name, _)| is_measured(name)).collect();
     let headings: String = columns.iter().map(|(_, heading)| format!(" {heading} |")).collect();
-    let mut text = format!(
-        "| Row | Metric |{headings} Result (target) |\n|---|---|{}---|\n",
-        "---:|".repeat(columns.len())
-    );
+    let mut text = format!("| Row | Metric |{headings}\n|---|---|{}\n", "---:|".repeat(columns.len()));
     for row in rows {
         let mut name = format!("`{}`", text_of(&row["row"]));
         for metric in medians(row, "ours") {
             let of = |system| medians(row, system).iter().find(|median| median["metric"] == metric["metric"]);
-            let found: Vec<Option<&Value>> = columns.iter().map(|(system, _)| of(system)).collect();
-            let cells: String = found.iter().copied().map(cell).collect();
-            let targets: Vec<&str> =
-                found.iter().flatten().filter_map(|median| median["target"].as_str()).collect();
+            let cells: String = columns.iter().map(|(system, _)| cell(of(system))).collect();
             let (name, title) = (std::mem::take(&mut name), text_of(&metric["title"]));
-            let _ = writeln!(text, "| {name} | {title} |{cells} {} |", targets.join("; "));
+            let _ = writeln!(text, "| {name} | {title} |{cells}");
         }
     }
     text
@@ -69,11 +63,9 @@ fn medians<'a>(row: &'a Value, system: &str) -> &'a [Value] {
         .map_or(&[], |found| array(&found["medians"]))
 }
 
-/// Renders a table cell, in bold if the result misses its target.
 fn cell(median: Option<&Value>) -> String {
     match median {
         None => " |".to_owned(),
-        Some(median) if median["met"] == false => format!(" **{}** |", text_of(&median["shown"])),
         Some(median) => format!(" {} |", text_of(&median["shown"])),
     }
 }
@@ -113,12 +105,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn result_that_misses_its_target_is_shown_in_bold() {
+    fn table_has_each_system_without_targets() {
         let ours = json!({ "metric": "rate", "title": "per second", "shown": "2", "met": false, "target": "0.5 (>= 1)" });
         let raw = json!({ "metric": "rate", "shown": "4" });
         let systems = json!([{ "system": "ours", "medians": [ours] }, { "system": "raw", "medians": [raw] }]);
         let table = table(&json!({ "rows": [{ "row": "flood", "systems": systems }] }));
-        assert_eq!(table.lines().last(), Some("| `flood` | per second | 4 | **2** | 0.5 (>= 1) |"));
+        assert_eq!(table.lines().last(), Some("| `flood` | per second | 4 | 2 |"));
     }
 
     #[test]

@@ -64,9 +64,10 @@ pub(crate) fn run() -> Result<(), String> {
         findings.extend(sources::check(file));
         findings.extend(api::check(file));
         if file.name.ends_with(".md") {
-            findings.extend(links::check(file, &|path| root().join(path).exists()));
+            findings.extend(links::check(file, &files, &|path| root().join(path).exists()));
         }
     }
+    findings.extend(links::check_contents(&files));
     let find = |name: &str| files.iter().find(|file| file.name == name);
     if let (Some(readme), Some(example)) = (find("README.md"), find("crates/peerchannel/examples/chat.rs")) {
         findings.extend(program::check(readme, example));
@@ -91,7 +92,9 @@ fn named_tests(files: &[Source]) -> Result<Vec<Finding>, String> {
     let tests = Tests::new(files, last.as_ref().map(|last| last.outcomes.as_str()), &is_newer);
     let find = |name: &str| files.iter().find(|file| file.name == name);
     let mut findings = Vec::new();
-    for guarantees in ["docs/reference/guarantees.md", "docs/reference/feature-guarantees.md"].into_iter().filter_map(find) {
+    for guarantees in
+        ["docs/reference/guarantees.md", "docs/reference/feature-guarantees.md"].into_iter().filter_map(find)
+    {
         findings.extend(promises::check(guarantees, &tests));
     }
     if let Some(parity) = find("docs/reference/parity.md") {
@@ -99,7 +102,9 @@ fn named_tests(files: &[Source]) -> Result<Vec<Finding>, String> {
         let skipped_rows = parity::skipped_rows(parity, &tests);
         if !skipped_rows.is_empty() {
             let rows = skipped_rows.join(", ");
-            println!("tidy: docs/reference/parity.md: the last run skipped all tests of the rows {rows}: see its list");
+            println!(
+                "tidy: docs/reference/parity.md: the last run skipped all tests of the rows {rows}: see its list"
+            );
         }
     }
     Ok(findings)

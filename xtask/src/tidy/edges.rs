@@ -248,7 +248,8 @@ pub(crate) fn check(metadata: &Value) -> Vec<Finding> {
             |advice| Finding { file: format!("Cargo.toml of {name}"), line: 0, rule: "crate edge", advice };
         let Some(allowed) = TABLE.iter().find(|row| row.package == name) else {
             findings.push(finding(
-                "add the crate to the table in xtask/src/tidy/edges.rs and to docs/internals/architecture.md".into(),
+                "add the crate to the table in xtask/src/tidy/edges.rs and to docs/internals/architecture.md"
+                    .into(),
             ));
             continue;
         };

@@ -159,8 +159,8 @@ pub(crate) struct MeshOptions {
     pub(crate) echo: Option<bool>,
     /// Protocol features to offer, for rolling upgrades and rollbacks: all (default), none (as the first
     /// release), or a list of neighborhood, membership, trees, history, receipts, byte-streams,
-    /// large-messages, interest, grants, introductions, custody, stripes, epoch-recovery, expulsions,
-    /// selection
+    /// request-sessions, large-messages, interest, grants, introductions, custody, stripes, epoch-recovery,
+    /// expulsions, selection
     #[arg(long, value_name = "LIST", help_heading = MESH, value_parser = parse_features)]
     #[serde(serialize_with = "features_text")]
     pub(crate) features: Option<Features>,

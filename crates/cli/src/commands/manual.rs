@@ -1,5 +1,9 @@
 //! `completions` and `man`: shell completions and man pages, generated from the command line's definition.
 
+// Windows has further options.
+#[cfg(all(test, unix))]
+mod reference;
+
 use std::path::Path;
 use std::{fs, io};
 

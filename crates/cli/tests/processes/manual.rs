@@ -26,6 +26,49 @@ fn getting_started_examples_work() {
 }
 
 #[test]
+fn chat_guide_works() {
+    check("chat_guide_works", include_str!("../../../../docs/guides/chat.md"));
+}
+
+#[test]
+fn sensors_guide_works() {
+    check("sensors_guide_works", include_str!("../../../../docs/guides/sensors.md"));
+}
+
+#[test]
+fn latest_values_guide_works() {
+    check("latest_values_guide_works", include_str!("../../../../docs/guides/latest-values.md"));
+}
+
+#[test]
+fn requests_guide_works() {
+    check("requests_guide_works", include_str!("../../../../docs/guides/requests.md"));
+}
+
+#[test]
+fn jobs_guide_works() {
+    check("jobs_guide_works", include_str!("../../../../docs/guides/jobs.md"));
+}
+
+#[test]
+fn files_guide_works() {
+    check("files_guide_works", include_str!("../../../../docs/guides/files.md"));
+}
+
+#[test]
+fn access_guide_works() {
+    check("access_guide_works", include_str!("../../../../docs/guides/access.md"));
+}
+
+#[test]
+fn mosquitto_guide_works() {
+    if std::process::Command::new("mosquitto_pub").arg("--help").output().is_err() {
+        return skip("mosquitto_guide_works", "mosquitto_pub is missing");
+    }
+    check("mosquitto_guide_works", include_str!("../../../../docs/guides/replace-mosquitto.md"));
+}
+
+#[test]
 fn permissions_examples_work() {
     check("permissions_examples_work", include_str!("../../../../docs/reference/permissions.md"));
 }

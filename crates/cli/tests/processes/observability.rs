@@ -1,4 +1,4 @@
-//! Tests that a node's metrics and log events match docs/operate/observability.md exactly.
+//! Tests that a node's metrics and log events match the manual exactly.
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
@@ -12,15 +12,19 @@ use crate::common::{ONLINE, Place, Proc, peerchannel, run};
 /// Time within which the metrics endpoint is expected to reflect a change in the node.
 const FRESH: Duration = Duration::from_secs(5);
 
-const DOCUMENT: &str = include_str!("../../../../docs/operate/observability.md");
+const PAGES: &str = concat!(
+    include_str!("../../../../docs/reference/metrics/node.md"),
+    include_str!("../../../../docs/reference/metrics/directory.md"),
+    include_str!("../../../../docs/operate/observability.md"),
+);
 
-/// The heading in docs/operate/observability.md above the metrics that only some nodes export.
-const OPTIONAL: &str = "\n### Store, outbox and certificate\n";
+/// The heading above metrics that only some nodes export.
+const OPTIONAL: &str = "\n## With a store, an outbox or a certificate\n";
 
-/// Returns the backticked names in the first column of the table under `heading` in docs/operate/observability.md.
+/// Returns the backticked names in the first column of the table under `heading` in those pages.
 pub(crate) fn documented(heading: &str) -> BTreeSet<&'static str> {
-    let (_, section) = DOCUMENT.split_once(heading).unwrap();
-    let section = section.split("\n##").next().unwrap();
+    let (_, section) = PAGES.split_once(heading).unwrap();
+    let section = section.split("\n#").next().unwrap();
     let cells = section.lines().filter_map(|line| line.strip_prefix("| `")?.split('|').next());
     cells.flat_map(|cell| cell.split('`')).filter(|word| word.len() > 2).collect()
 }
@@ -94,7 +98,7 @@ fn node_exports_documented_metrics() {
         format!("peerchannel_messages_delivered_total{{mesh=\"m\",node=\"{}\"}} 1\n", &ann.id()[..10]);
     let answer = wait_metric(address, &delivered);
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
-    for name in documented("\n## Metrics\n") {
+    for name in documented("\n## Every node\n") {
         assert!(answer.contains(&format!("\n{name}{{mesh=\"m\"")), "{name} is missing in {answer}");
     }
     for name in documented(OPTIONAL) {
@@ -130,7 +134,7 @@ fn directory_exports_documented_metrics() {
     let address = metrics_address(&directory);
     let _ann = place.node_at("ann", &["--resolver", ready.event["resolver"].as_str().unwrap()]);
     let answer = wait_metric(&address, "\npeerchannel_directory_registrations 1\n");
-    for name in documented("\n## Metrics of a directory") {
+    for name in documented("\n# Metrics of a directory") {
         assert!(answer.contains(&format!("\n{name} ")), "{name} is missing in {answer}");
     }
 }

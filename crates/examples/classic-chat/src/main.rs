@@ -1,4 +1,4 @@
-//! The classic Peer Channel chat sample, ported from WCF. docs/guides/migrating-from-wcf.md explains it.
+//! The classic Peer Channel chat sample, ported from WCF. docs/reference/wcf.md explains it.
 
 use chat::{ChatHandler, ChatProxy, Line};
 use peerchannel::resolver::{BoxFuture, Found, MeshKey, Resolver, ResolverError};

@@ -50,7 +50,12 @@ struct GettingStarted;
 #[doc = include_str!("../../../../docs/reference/custom-resolver.md")]
 struct CustomResolver;
 
-/// Compiles the example of the guide to durable channels.
+/// Compiles the examples of the guides.
 #[cfg(doctest)]
-#[doc = include_str!("../../../../docs/reference/durable-channels.md")]
-struct DurableChannels;
+#[doc = include_str!("../../../../docs/guides/chat.md")]
+#[doc = include_str!("../../../../docs/guides/sensors.md")]
+#[doc = include_str!("../../../../docs/guides/latest-values.md")]
+#[doc = include_str!("../../../../docs/guides/requests.md")]
+#[doc = include_str!("../../../../docs/guides/jobs.md")]
+#[doc = include_str!("../../../../docs/guides/files.md")]
+struct Guides;

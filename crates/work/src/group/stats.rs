@@ -24,7 +24,35 @@ pub struct ConsumerStats {
     pub unsaved: usize,
 }
 
-/// Updates a [`ConsumerStats`] and the corresponding metrics (docs/operate/observability.md).
+/// The name and the description of a metric. The names of counters end in `_total`.
+type Metric = (&'static str, &'static str);
+
+type Read = fn(&GroupStatus) -> u64;
+
+const WORKER_METRICS: [Metric; 6] = [
+    ("peerchannel_jobs_acknowledged_total", "Jobs that this worker acknowledged"),
+    ("peerchannel_jobs_failed_total", "Attempts that failed on this worker"),
+    ("peerchannel_jobs_dead_letters_total", "Dead letters that this worker published"),
+    ("peerchannel_jobs_lost_total", "Messages that this worker found missing"),
+    ("peerchannel_jobs_running", "Jobs that this worker holds"),
+    ("peerchannel_jobs_unsaved", "Results of this worker that are not stored yet"),
+];
+
+#[rustfmt::skip] // A table.
+const GROUP_METRICS: [(Metric, Read); 10] = [
+    (("peerchannel_group_backlog", "Unfinished jobs, up to the limit of the count"), |it| it.backlog.messages),
+    (("peerchannel_group_backlog_exact", "0 if that limit was reached, or an archive did not answer"), |it| it.backlog.is_exact.into()),
+    (("peerchannel_group_scheduled", "Jobs in the backlog that are not due yet"), |it| it.backlog.scheduled),
+    (("peerchannel_group_oldest_age_seconds", "Time since the oldest due job was published or became due"), |it| it.backlog.oldest_age.as_secs()),
+    (("peerchannel_group_workers", "Running workers"), |it| it.workers.len() as u64),
+    (("peerchannel_group_paused", "1 if the group is paused"), |it| it.is_paused.into()),
+    (("peerchannel_group_dead_letters", "Dead letters that were not retried or dropped"), |it| it.dead_letters),
+    (("peerchannel_group_acknowledged_total", "Jobs that the group acknowledged"), |it| it.acknowledged),
+    (("peerchannel_group_retries_total", "Attempts after a job's first"), |it| it.retries),
+    (("peerchannel_group_lost_total", "Jobs that expired or were purged"), |it| it.lost),
+];
+
+/// Updates a [`ConsumerStats`] and the corresponding metrics.
 #[derive(Debug)]
 pub(super) struct Recorder {
     stats: ConsumerStats,
@@ -44,28 +72,23 @@ impl Recorder {
             ("group", names.group().to_owned()),
             ("channel", names.selection().to_owned()),
         ];
-        let counter = |name: &'static str, about: &'static str| {
+        let counter = |(name, about): Metric| {
             metrics::describe_counter!(name, about);
             metrics::counter!(name, &labels)
         };
-        let gauge = |name: &'static str, about: &'static str| {
+        let gauge = |(name, about): Metric| {
             metrics::describe_gauge!(name, about);
             metrics::gauge!(name, &labels)
         };
+        let [acknowledged, failed, dead_letters, lost, running, unsaved] = WORKER_METRICS;
         Self {
             stats: ConsumerStats::default(),
-            acknowledged: counter(
-                "peerchannel_jobs_acknowledged_total",
-                "Jobs that this worker acknowledged",
-            ),
-            failed: counter("peerchannel_jobs_failed_total", "Attempts that failed on this worker"),
-            dead_letters: counter(
-                "peerchannel_jobs_dead_letters_total",
-                "Dead letters that this worker published",
-            ),
-            lost: counter("peerchannel_jobs_lost_total", "Messages that this worker found missing"),
-            running: gauge("peerchannel_jobs_running", "Jobs that this worker holds"),
-            unsaved: gauge("peerchannel_jobs_unsaved", "Results of this worker that are not stored yet"),
+            acknowledged: counter(acknowledged),
+            failed: counter(failed),
+            dead_letters: counter(dead_letters),
+            lost: counter(lost),
+            running: gauge(running),
+            unsaved: gauge(unsaved),
         }
     }
 
@@ -104,33 +127,40 @@ pub(super) fn record_group(mesh: &Mesh, group: &str, channel: &str, status: Opti
         ("group", group.to_owned()),
         ("channel", channel.to_owned()),
     ];
-    let gauge = |name: &'static str, about: &'static str, value: fn(&GroupStatus) -> u64| {
-        metrics::describe_gauge!(name, about);
-        metrics::gauge!(name, &labels).set(status.map_or(0, value) as f64);
-    };
-    let counter = |name: &'static str, about: &'static str, value: fn(&GroupStatus) -> u64| {
-        metrics::describe_counter!(name, about);
-        metrics::counter!(name, &labels).absolute(status.map_or(0, value));
-    };
-    gauge("peerchannel_group_backlog", "Unfinished jobs", |it| it.backlog.messages);
-    gauge("peerchannel_group_backlog_exact", "0 if the backlog is a lower bound", |it| {
-        it.backlog.is_exact.into()
-    });
-    gauge("peerchannel_group_scheduled", "Jobs that are not due yet", |it| it.backlog.scheduled);
-    gauge("peerchannel_group_oldest_age_seconds", "Age of the oldest due job", |it| {
-        it.backlog.oldest_age.as_secs()
-    });
-    gauge("peerchannel_group_workers", "Running workers", |it| it.workers.len() as u64);
-    gauge("peerchannel_group_paused", "1 if the group is paused", |it| it.is_paused.into());
-    gauge("peerchannel_group_dead_letters", "Dead letters that were not retried or dropped", |it| {
-        it.dead_letters
-    });
-    counter("peerchannel_group_acknowledged_total", "Jobs that the group acknowledged", |it| it.acknowledged);
-    counter("peerchannel_group_retries_total", "Attempts after a job's first", |it| it.retries);
-    counter("peerchannel_group_lost_total", "Jobs that expired or were purged", |it| it.lost);
+    for ((name, about), read) in GROUP_METRICS {
+        let value = status.map_or(0, read);
+        if name.ends_with("_total") {
+            metrics::describe_counter!(name, about);
+            metrics::counter!(name, &labels).absolute(value);
+        } else {
+            metrics::describe_gauge!(name, about);
+            metrics::gauge!(name, &labels).set(value as f64);
+        }
+    }
 }
 
 fn add(total: &mut u64, counter: &Counter, count: u64) {
     *total = total.saturating_add(count);
     counter.increment(count);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reference_page_is_current() {
+        let mut page = String::from(
+            "# Metrics of consumer groups\n\n<!-- Generated by `cargo xtask book --update`. -->\n",
+        );
+        let of_groups = GROUP_METRICS.map(|(metric, _)| metric);
+        for (heading, metrics) in [("A worker", &WORKER_METRICS[..]), ("A whole group", &of_groups)] {
+            page += &format!("\n## {heading}\n\n| Metric | Kind | Meaning |\n|---|---|---|\n");
+            for (name, about) in metrics {
+                let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+                page += &format!("| `{name}` | {kind} | {about} |\n");
+            }
+        }
+        expect_test::expect_file!["../../../../docs/reference/metrics/groups.md"].assert_eq(&page);
+    }
 }

@@ -1,4 +1,4 @@
-//! Tests that the README's screenshots match the chat screen, and helpers that render the screen as text.
+//! Tests that the guide's screenshots match the chat screen, and helpers that render the screen as text.
 
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
@@ -9,7 +9,7 @@ use super::inbox::HISTORY_ENDED;
 use super::screen::HINT;
 use super::view::{MemberRow, StatusLine, View};
 
-const README: &str = include_str!("../../../README.md");
+const GUIDE: &str = include_str!("../../../../../docs/guides/chat.md");
 
 /// Returns the buffer's rows as text, without trailing spaces.
 pub(super) fn text_of(buffer: &Buffer) -> String {
@@ -80,8 +80,8 @@ fn kitchen() -> View {
 
 fn check_readme(picture: &str) {
     assert!(
-        README.contains(&format!("```text\n{picture}```\n")),
-        "the README shows something else than\n{picture}"
+        GUIDE.contains(&format!("```text\n{picture}```\n")),
+        "docs/guides/chat.md shows something else than\n{picture}"
     );
 }
 

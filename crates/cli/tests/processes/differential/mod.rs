@@ -1,6 +1,6 @@
 //! A seeded differential test: the same random clients use Mosquitto and a listener, and must observe the same.
 //!
-//! The known differences are listed in `docs/guides/replace-mosquitto.md`. The code that allows for one says "Difference".
+//! The known differences are listed in `docs/reference/mosquitto.md`. The code that allows for one says "Difference".
 
 mod client;
 mod script;

@@ -4,6 +4,7 @@
 //!   out silently.
 //! - If the paragraph before a block mentions "terminals", each line gets a terminal of its own.
 //! - "prints `TEXT`" in that paragraph, and the lines of a `text` block after it, are expected output.
+//!   The pictures of the chat's screen are not: a unit test compares them.
 
 /// The command prefix with which the documentation's examples run the binary through cargo. Cargo cannot run
 /// inside the test suite, so the tests replace this prefix with the built binary.
@@ -13,8 +14,21 @@ const CARGO_RUN: &str = "cargo peerchannel ";
 const NOT_RUN: [&str; 2] = ["cargo xtask test", "cargo install --path crates/cli"];
 
 /// The programs that an example may run.
-const PROGRAMS: [&str; 10] =
-    ["peerchannel", "cat", "echo", "export", "gunzip", "gzip", "kill", "mkdir", "umask", "wait"];
+const PROGRAMS: [&str; 13] = [
+    "peerchannel",
+    "cat",
+    "echo",
+    "export",
+    "gunzip",
+    "gzip",
+    "kill",
+    "mkdir",
+    "mosquitto_pub",
+    "mosquitto_sub",
+    "printf",
+    "umask",
+    "wait",
+];
 
 /// Code block languages that are ignored. The tests in `nat::first_hour` run the `console` blocks on several machines.
 const OTHER_LANGUAGES: [&str; 4] = ["rust", "toml", "json", "console"];
@@ -37,6 +51,7 @@ pub(super) fn examples(page: &str) -> Result<Vec<Example>, String> {
         let paragraph = prose.trim_end().rsplit("\n\n").next().unwrap_or_default();
         match (language, examples.last_mut()) {
             ("sh", _) => examples.push(example(paragraph, body)?),
+            ("text", _) if prose.contains("\n## The screen") || previous == "text" => {}
             ("text", Some(last)) if previous == "sh" => last.output.extend(lines(body).map(str::to_owned)),
             _ if OTHER_LANGUAGES.contains(&language) => {}
             _ => return Err(format!("cannot classify a block of language `{language}`:\n{body}")),

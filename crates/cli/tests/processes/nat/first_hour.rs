@@ -1,4 +1,4 @@
-//! End-to-end tests of the README's two jobs, with its commands, and of the tickets of a first member.
+//! End-to-end tests of two jobs of the guides, with their commands, and of the tickets of a first member.
 
 use std::fs;
 use std::net::TcpListener;
@@ -11,7 +11,10 @@ use peerchannel_netlab::{Access, Host};
 use super::{in_namespace, lab, service};
 use crate::common::{ONLINE, PASSWORD, Place, Proc, Ran, eventually, run};
 
-const README: &str = include_str!("../../../../../README.md");
+const GUIDES: &str = concat!(
+    include_str!("../../../../../docs/guides/sensors.md"),
+    include_str!("../../../../../docs/guides/files.md"),
+);
 
 /// Stands in for `systemctl` and `loginctl`. The test itself runs the unit that it has been told to start.
 const SYSTEMCTL: &str = "#!/bin/sh\necho \"$*\" >> \"$HOME/systemctl.log\"\n";
@@ -74,9 +77,10 @@ impl Machine {
     }
 }
 
-/// Returns the README's first command that begins with `start`.
-fn readme(start: &str) -> &'static str {
-    README.lines().find(|line| line.starts_with(start)).unwrap()
+/// Returns the first command in the guides' `console` blocks that begins with `start`.
+fn guide(start: &str) -> &'static str {
+    let blocks = GUIDES.split("```").filter_map(|block| block.strip_prefix("console\n"));
+    blocks.flat_map(str::lines).find(|line| line.starts_with(start)).unwrap()
 }
 
 /// Waits for the first `count` lines of a process's stdout.
@@ -96,7 +100,7 @@ fn sensors_on_three_machines_have_a_history_after_one_command_on_each() {
     let host = lab.host(Access::Home).unwrap();
     let [kitchen, garage] = [(); 2].map(|()| Machine::new(lab.beside(&host).unwrap()));
     let first = Machine::new(host);
-    let mut init = first.start(readme("peerchannel init home"));
+    let mut init = first.start(guide("peerchannel init home"));
     let archive = first.start_unit();
     let lines = printed(&init, 2);
     // The check has a short time limit, which a stalled machine can miss.
@@ -113,11 +117,11 @@ fn sensors_on_three_machines_have_a_history_after_one_command_on_each() {
     assert_succeeds(&mut init);
     assert!(init.stderr().contains("keeps every channel for 30 days"), "{}", init.stderr());
 
-    kitchen.run(readme("peerchannel pub -c sensors")).expect(0, &[]);
-    assert!(first.run(readme("peerchannel channels")).stdout.contains("ago  sensors/kitchen"));
+    kitchen.run(guide("peerchannel pub -c sensors")).expect(0, &[]);
+    assert!(first.run(guide("peerchannel channels")).stdout.contains("ago  sensors/kitchen"));
     archive.crash();
     let _archive = first.start_unit();
-    let history = garage.run(readme("peerchannel sub --match"));
+    let history = garage.run(guide("peerchannel sub --match"));
     history.expect(0, &[]);
     assert_eq!(history.stdout, "[sensors/kitchen] kitchen: 21.5\n");
 
@@ -209,7 +213,7 @@ fn init_can_be_repeated_and_never_switches_to_another_mesh() {
 fn send_folder(sender: &Machine, receiver: &Machine) {
     fs::create_dir_all(sender.path("photos/summer")).unwrap();
     fs::write(sender.path("photos/summer/beach.jpg"), vec![7; 300_000]).unwrap();
-    let mut sending = sender.start(readme("peerchannel send-file --invite"));
+    let mut sending = sender.start(guide("peerchannel send-file --invite"));
     receiver.run(&printed(&sending, 1)[0]).expect(0, &[]);
     assert_succeeds(&mut sending);
     assert_eq!(fs::read(receiver.path("photos/summer/beach.jpg")).unwrap(), vec![7; 300_000]);

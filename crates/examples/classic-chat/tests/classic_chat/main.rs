@@ -97,7 +97,7 @@ fn code(file: &str) -> &str {
 
 #[test]
 fn guide_shows_this_program_in_under_sixty_lines() {
-    let guide = include_str!("../../../../../docs/guides/migrating-from-wcf.md");
+    let guide = include_str!("../../../../../docs/reference/wcf.md");
     let parts = [
         ("protobuf", include_str!("../../chat.proto")),
         ("rust", include_str!("../../build.rs")),
