@@ -95,6 +95,8 @@ pub(crate) fn own_expulsion(mesh: &Mesh, event: &MeshEvent) -> Option<Failure> {
 pub(crate) struct RefusalTracker {
     /// Whether any peer has admitted this node. Later refusals then come from nodes outside the mesh.
     admitted: bool,
+    /// From this time on, a peer with another password is no reason to give up.
+    password_trusted_from: Option<Instant>,
     // The time at which a permanent refusal becomes final, and its explanation.
     verdict: Option<(Instant, String)>,
     // The explanation of the last inconclusive refusal.
@@ -102,6 +104,12 @@ pub(crate) struct RefusalTracker {
 }
 
 impl RefusalTracker {
+    /// Creates a tracker that gives up on this node's password only before `time`. A refusal proves only that two
+    /// passwords differ, and any host on the LAN can cause one.
+    pub(crate) fn trusting_password_from(time: Instant) -> Self {
+        Self { password_trusted_from: Some(time), ..Self::default() }
+    }
+
     /// Records an event. Returns whether it is a permanent refusal. The caller should not report such a
     /// refusal yet, since another peer may still admit this node.
     pub(crate) fn note(&mut self, event: &MeshEvent) -> bool {
@@ -109,6 +117,12 @@ impl RefusalTracker {
             MeshEvent::Online => *self = Self { admitted: true, ..Self::default() },
             // The refusal was of the previous certificate.
             MeshEvent::CertificateRenewed { .. } => self.verdict = None,
+            MeshEvent::Refused { reason: Refusal::BadCredential, .. }
+                if !self.admitted
+                    && self.password_trusted_from.is_some_and(|time| time <= Instant::now()) =>
+            {
+                self.hint = Some(explained(event));
+            }
             MeshEvent::Refused { reason, .. } if !self.admitted => {
                 let Some((grace, _)) = advice(reason) else {
                     if !matches!(reason, Refusal::Oneself | Refusal::DuplicateNeighbor) {
@@ -153,6 +167,17 @@ mod tests {
     fn refused(reason: Refusal) -> MeshEvent {
         let address = Some(([192, 0, 2, 1], 1).into());
         MeshEvent::Refused { node: None, address, reason }
+    }
+
+    #[test]
+    fn other_password_is_final_only_until_the_own_is_trusted() {
+        let mut starting = RefusalTracker::trusting_password_from(Instant::now() + Duration::from_secs(3600));
+        assert!(starting.note(&refused(Refusal::BadCredential)));
+
+        let mut running = RefusalTracker::trusting_password_from(Instant::now());
+        assert!(!running.note(&refused(Refusal::BadCredential)));
+        assert!(running.why().is_some_and(|why| why.contains(WRONG_PASSWORD)), "{running:?}");
+        assert!(running.note(&refused(Refusal::Ticket(TicketRefusal::Expired))));
     }
 
     #[test]

@@ -18,18 +18,23 @@ use crate::session::hint;
 /// Delay before a command says why it may have found no member. By then, a lookup on the LAN has finished.
 pub(crate) const EARLY_NOTE: Duration = Duration::from_secs(2);
 
+/// How long after its start a command blames its own password for a refusal (a guess). By then it has met the members
+/// that were there before it, so a peer with another password is a newcomer.
+const PASSWORD_TRIAL: Duration = Duration::from_secs(30);
+
 /// Prints connection problems to stderr. Returns only if this node's credential is refused, or if no member
 /// is found within `alone_timeout`; `None` waits indefinitely.
 pub(crate) async fn watch(mesh: &Mesh, events: Events, alone_timeout: Option<Duration>) -> Failure {
     tokio::select! {
-        failure = watch_with(mesh, events, alone_timeout, Printer(None)) => failure,
+        failure = watch_with(mesh, events, alone_timeout, PASSWORD_TRIAL, Printer(None)) => failure,
         never = explain_solitude(mesh) => match never {},
     }
 }
 
-/// Like [`watch`], for a command that is often the first member of its mesh.
+/// Like [`watch`], for a command that is often the first member of its mesh. It reports a peer with another
+/// password, but never gives up because of it.
 pub(crate) async fn watch_as_first(mesh: &Mesh, events: Events) -> Failure {
-    watch_with(mesh, events, None, Printer(None)).await
+    watch_with(mesh, events, None, Duration::ZERO, Printer(None)).await
 }
 
 /// Like [`watch`], for a command that scripts run. It prints a connection problem only if the node stays
@@ -37,7 +42,7 @@ pub(crate) async fn watch_as_first(mesh: &Mesh, events: Events) -> Failure {
 pub(crate) async fn watch_quietly(mesh: &Mesh, events: Events, alone_timeout: Option<Duration>) -> Failure {
     let printer = Printer(Some(HeldNotes::new(Instant::now(), mesh.is_online())));
     tokio::select! {
-        failure = watch_with(mesh, events, alone_timeout, printer) => failure,
+        failure = watch_with(mesh, events, alone_timeout, PASSWORD_TRIAL, printer) => failure,
         never = explain_solitude(mesh) => match never {},
     }
 }
@@ -73,9 +78,11 @@ async fn watch_with(
     mesh: &Mesh,
     mut events: Events,
     alone_timeout: Option<Duration>,
+    password_trial: Duration,
     mut printer: Printer,
 ) -> Failure {
-    let (mut notes, mut refusals) = (Notes::default(), RefusalTracker::default());
+    let mut notes = Notes::default();
+    let mut refusals = RefusalTracker::trusting_password_from(Instant::now() + password_trial);
     let alone = async {
         let Some(alone_timeout) = alone_timeout else { return std::future::pending().await };
         if timeout(alone_timeout, mesh.wait_online()).await.is_ok() {

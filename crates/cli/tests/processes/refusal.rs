@@ -77,3 +77,26 @@ fn piped_chat_fails_fast_on_wrong_password() {
     ran.expect(1, &["wrong password for this mesh"]);
     assert!(!ran.stderr.contains("no member of the mesh"), "{}", ran.stderr);
 }
+
+/// A service that is alone cannot tell whose password is wrong, and no unauthenticated peer may stop it.
+#[cfg(unix)]
+#[test]
+fn lone_service_survives_a_peer_with_another_password() {
+    let place = Place::new();
+    let eve = place.node("eve", &[]);
+    let password = place.secret("other", "copper lantern misty walnut fable drum");
+    let services = [("archive", "--keep=#"), ("mqtt", "--mqtt-listen=127.0.0.1:0")].map(|(name, option)| {
+        let mut command = common::peerchannel([name, "m", option, "--listen=127.0.0.1:0", "--resolver"]);
+        command.arg(eve.addr()).arg("--password-file").arg(&password).arg("--store").arg(place.path(name));
+        let mut service = common::Proc::start(name, command);
+        service.expect_text();
+        service
+    });
+    for mut service in services {
+        // A command that gives up prints this only as its error.
+        service.wait_stderr("the passwords differ", ONLINE);
+        service.terminate();
+        assert!(service.wait_end(ONLINE).0.success(), "{}", service.stderr());
+        assert!(!service.stderr().contains("error:"), "{}", service.stderr());
+    }
+}
