@@ -109,7 +109,11 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
         {
             tokio::time::sleep(SILENCE).await;
             if !has_printed.load(Ordering::Relaxed) {
-                tell_all(empty::notes(&mesh, &selections, start).await);
+                let notes = empty::notes(&mesh, &selections, start).await;
+                // A message may have arrived while the channels were listed.
+                if !has_printed.load(Ordering::Relaxed) {
+                    tell_all(notes);
+                }
             }
         }
         std::future::pending::<Infallible>().await
