@@ -161,6 +161,21 @@ internal static class ContractTests
         Check.That(errors.Single() is MeshException { Code: "nobody" }, "the loss is reported");
     }
 
+    public static async Task LastReceiverClosesWithoutAReport(Scene scene)
+    {
+        Mesh seed = await scene.JoinAsync("seed");
+        var board = new Board();
+        var errors = new List<Exception>();
+        PeerChannelFactory<IBoard> factory = scene.Own(new PeerChannelFactory<IBoard>(board, Address, scene.Options("ann")));
+        factory.Error += (_, error) => errors.Add(error.GetException());
+        await ((IClientChannel)factory.OpenChannel()).GetProperty<Mesh>().WaitMembersAsync();
+        await seed.Channel("board").PublishAsync("<Draw xmlns='urn:test'/>");
+        Check.Equal(await board.Calls.NextAsync(), " 0");
+        seed.Dispose();
+        factory.Close();
+        Check.Equal(errors.Count, 0);
+    }
+
     public static async Task CallOnADeadLinkIsReportedWhenTheChannelCloses(Scene scene)
     {
         const string Arguments = "node test --open --json --listen 127.0.0.1:0 --resolver none";

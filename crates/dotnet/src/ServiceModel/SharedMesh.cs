@@ -58,12 +58,17 @@ internal sealed class SharedMesh
     {
         try
         {
-            Mesh.LeaveAsync(LeaveTimeout).GetAwaiter().GetResult();
+            // Without a neighbor there is nobody to wait for, and the channels know of their unsent calls.
+            if (Mesh.IsOnline)
+            {
+                Mesh.LeaveAsync(LeaveTimeout).GetAwaiter().GetResult();
+            }
             return true;
         }
-        catch (LeaveException)
+        catch (LeaveException error)
         {
-            return false;
+            // It is also thrown if nobody has taken over the messages of other members.
+            return error.Uncommitted == 0;
         }
         catch (MeshClosedException)
         {
