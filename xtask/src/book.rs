@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::process::{self, cargo, is_runnable, target_dir};
+use crate::process::{self, cargo, target_dir};
 use crate::root;
 
 /// Runs `cargo xtask book ARGS`.
@@ -16,8 +16,9 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
 
 /// Returns the reason why this machine cannot build the book, if any.
 pub(crate) fn missing() -> Option<String> {
-    (!is_runnable("mdbook", "--version"))
-        .then(|| "mdBook 0.5 is missing: run `cargo install --locked mdbook`".to_owned())
+    let version = process::output(Command::new("mdbook").arg("--version")).unwrap_or_default();
+    (!version.contains(" v0.5."))
+        .then(|| "mdBook 0.5 is missing: run `cargo install --locked mdbook@0.5.2`".to_owned())
 }
 
 /// Fails on a warning too, such as one about a `<word>` that a browser would hide.

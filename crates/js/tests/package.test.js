@@ -17,7 +17,9 @@ after(() => rmSync(project, { recursive: true, force: true }));
 /** The package of a release, which `cargo xtask dist --check npm` tests in place of a new one. */
 const TARBALL = process.env.PEERCHANNEL_JS_TARBALL;
 
-const MANUAL = readFileSync(join(h.PACKAGE, "../../docs/reference/javascript.md"), "utf8");
+const MANUAL = ["guides/browsers.md", "reference/javascript.md"]
+  .map((page) => readFileSync(join(h.PACKAGE, "../../docs", page), "utf8"))
+  .join("\n");
 
 function examples(language) {
   return [...MANUAL.matchAll(new RegExp(`^\`\`\`${language}\n(.*?)^\`\`\``, "gms"))].map(

@@ -2,7 +2,7 @@
 
 use super::{Finding, Source};
 
-/// Maximum number of code lines in the example, as the README promises.
+/// Maximum number of code lines in the example, so that it fits on a screen.
 const LINES_MAX: usize = 25;
 
 /// Checks that the program in the README matches the example file and the line limit.
@@ -20,7 +20,7 @@ pub(crate) fn check(readme: &Source, example: &Source) -> Vec<Finding> {
     }
     let lines = code.iter().filter(|line| !line.trim().is_empty()).count();
     if lines > LINES_MAX {
-        findings.push(finding(example, format!("{lines} lines of code, promised are {LINES_MAX}")));
+        findings.push(finding(example, format!("{lines} lines of code, the limit is {LINES_MAX}")));
     }
     findings
 }

@@ -13,6 +13,13 @@ This page has the help of every command, followed by the [options that they shar
 [Using the command](command-line.md) explains exit statuses, the argument `MESH`, and how to write times and sizes.
 ";
 
+const SHARED: &str = "
+## Shared options
+
+Every command takes the general options, and those that join a mesh also take the others.
+Except for `--config` and `--no-config`, each is also a [setting](settings.md), which a variable or a file can give.
+";
+
 /// A command that has all shared options.
 const TYPICAL: &str = "members";
 
@@ -31,7 +38,7 @@ fn reference_page_is_current() {
     for command in cli.get_subcommands() {
         page += &section(command, 2, &shared);
     }
-    page += "\n## Shared options\n\nEach is also a [setting](settings.md), which a variable or a file can give.\n";
+    page += SHARED;
     page += &lists(&shared, 3);
     expect_test::expect_file!["../../../../../docs/reference/commands.md"].assert_eq(&page);
 }
@@ -40,7 +47,13 @@ fn section(command: &Command, level: usize, shared: &[&Arg]) -> String {
     let name = command.get_bin_name().unwrap().trim_start_matches("peerchannel ");
     let about = command.get_long_about().or(command.get_about()).unwrap();
     let mut text = format!("\n{} `{name}`\n\n{}\n", "#".repeat(level), escape(about));
+    for alias in command.get_visible_aliases() {
+        text += &format!("\nIts short name is `{alias}`.\n");
+    }
+    let notes = command.get_after_long_help().or(command.get_after_help());
+    let notes = notes.map(|notes| format!("\n```text\n{notes}\n```\n")).unwrap_or_default();
     if command.has_subcommands() {
+        text += &notes;
         text.extend(command.get_subcommands().map(|subcommand| section(subcommand, level + 1, shared)));
         return text;
     }
@@ -49,10 +62,7 @@ fn section(command: &Command, level: usize, shared: &[&Arg]) -> String {
     let is_shared = |argument: &Arg| shared.iter().any(|it| item(it) == item(argument));
     let own: Vec<&Arg> = arguments(command).filter(|argument| !is_shared(argument)).collect();
     text += &lists(&own, level + 1);
-    if let Some(notes) = command.get_after_long_help().or(command.get_after_help()) {
-        text += &format!("\n```text\n{notes}\n```\n");
-    }
-    text
+    text + &notes
 }
 
 fn arguments(command: &Command) -> impl Iterator<Item = &Arg> {

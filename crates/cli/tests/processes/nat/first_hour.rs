@@ -209,7 +209,7 @@ fn init_can_be_repeated_and_never_switches_to_another_mesh() {
     other.run("peerchannel init work").expect(1, &["is for the mesh \"home\""]);
 }
 
-/// Sends a folder with the README's command.
+/// Sends a folder with the guide's command.
 fn send_folder(sender: &Machine, receiver: &Machine) {
     fs::create_dir_all(sender.path("photos/summer")).unwrap();
     fs::write(sender.path("photos/summer/beach.jpg"), vec![7; 300_000]).unwrap();
