@@ -1,7 +1,8 @@
 //! `completions` and `man`: shell completions and man pages, generated from the command line's definition.
 
 // Windows has further options.
-#[cfg(all(test, unix))]
+#[cfg(test)]
+#[cfg(unix)]
 mod reference;
 
 use std::path::Path;
