@@ -157,7 +157,8 @@ fn sealed_mesh_exports_its_metrics_and_survives_a_damaged_key_file() {
     assert_eq!(ann.wait("message", ONLINE).event["payload"], "secret");
     let sealed = format!("peerchannel_sealed_total{{mesh=\"plant\",node=\"{}\"}} 1\n", &owner.id()[..10]);
     let answer = wait_metric(&metrics_address(&owner), &sealed);
-    for name in ["\n### Sealed channels\n", "\n### Roster\n"].into_iter().flat_map(documented) {
+    for name in ["\n## With sealed channels\n", "\n## With a member file\n"].into_iter().flat_map(documented)
+    {
         assert!(answer.contains(name), "{name} is missing in {answer}");
     }
 }
