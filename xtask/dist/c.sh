@@ -36,6 +36,7 @@ check_example() {
 }
 
 start_member kitchen
+checked=0
 for archive; do
     name=$(basename "$archive" .tar.gz)
     step "$name"
@@ -52,7 +53,12 @@ for archive; do
         check_process "$name" arm-linux-gnueabihf-gcc qemu-arm-static -cpu cortex-a7 -L /usr/arm-linux-gnueabihf
         ;;
     *-windows-gnu) check_under_wine "$name" ;;
-    *-apple-darwin) echo "skipped: it needs a Mac" ;;
+    *-apple-darwin)
+        echo "skipped: it needs a Mac"
+        continue
+        ;;
     *) fail "this machine cannot run $name" ;;
     esac
+    checked=$((checked + 1))
 done
+((checked > 0)) || fail "this machine can run none of the archives"
