@@ -28,20 +28,15 @@ pub(crate) fn run(typed: &[&str]) -> Result<(), String> {
     let target = target_dir()?;
     let figures = target.join("bench.json");
     let (section, mut command) = match args.as_slice() {
-        ["wire", rest @ ..] => return process::run(cargo(&bench("wire")).args(rest)),
         [
             name @ ("cursor" | "dotnet" | "durable" | "idle" | "memory" | "mqtt" | "one-shot" | "python"
-            | "rights"),
+            | "rights" | "wire"),
             ..,
         ] if record => {
             return Err(format!("`bench {name}` prints its table: leave --record out"));
         }
-        // The ratios need no LTO, and `--workspace` selects features that share dependencies with other
-        // release builds.
-        [name @ ("cursor" | "memory" | "rights"), rest @ ..] => {
-            return process::run(
-                cargo(&["bench", "--locked", "--workspace", "--bench", name, "--"]).args(rest),
-            );
+        [name @ ("cursor" | "memory" | "rights" | "wire"), rest @ ..] => {
+            return process::run(cargo(&bench(name)).args(rest));
         }
         ["idle", rest @ ..] => return idle::run(rest),
         ["mqtt", rest @ ..] => {
@@ -72,8 +67,8 @@ pub(crate) fn run(typed: &[&str]) -> Result<(), String> {
 }
 
 /// Returns the cargo arguments that run the bench `name`.
-const fn bench(name: &str) -> [&str; 8] {
-    ["bench", "--locked", "--profile=dist", "--package", "peerchannel-benches", "--bench", name, "--"]
+const fn bench(name: &str) -> [&str; 7] {
+    ["bench", "--locked", "--package", "peerchannel-benches", "--bench", name, "--"]
 }
 
 fn comparison(args: &[&str], target: &Path, figures: &Path) -> Command {

@@ -77,7 +77,8 @@ usage: cargo xtask COMMAND
   bench idle [--quick] [--command FILE]
                                  traffic and wakeups of idle members behind NATs, by default and with
                                  the low-power preset; 16 min (needs root and nft); --check as above
-  bench python [--quick]         the Python package beside eclipse-zenoh and nats-py (needs nats-server
+  bench python [--wheel FILE] [--quick]
+                                 the Python package beside eclipse-zenoh and nats-py (needs nats-server
                                  and openssl); --check as above
   bench dotnet [--nuget FILE] [--wheel FILE] [--quick]
                                  the NuGet package beside the Python package, built or from those files

@@ -109,22 +109,26 @@ pub(crate) fn bench(args: &[&str]) -> Result<(), String> {
             return Err(format!("bench python: `{program}` is not installed"));
         }
     }
-    let installed = Installed::build(&["--profile=release"], &RIVALS)?;
+    let (installed, args) = install_for_bench(args, &RIVALS)?;
     process::run(installed.environment.python().arg("bench/compare.py").args(args))
 }
 
 /// Compares the package, or the one after `--wheel`, with a build of the .NET benchmark.
 pub(crate) fn bench_dotnet(program: &Path, args: &[&str]) -> Result<(), String> {
     require_python()?;
-    let (installed, args) = match args {
-        ["--wheel", file, rest @ ..] => {
-            (Installed::of_wheel(&path::absolute(file).map_err(at(Path::new(file)))?, &[])?, rest)
-        }
-        _ => (Installed::build(&["--profile=release"], &[])?, args),
-    };
+    let (installed, args) = install_for_bench(args, &[])?;
     process::run(
         installed.environment.python().args(["bench/compare.py", "--dotnet"]).arg(program).args(args),
     )
+}
+
+/// Installs the wheel after a leading `--wheel`, or else a release build, and returns the other arguments.
+fn install_for_bench<'a>(args: &'a [&str], rivals: &[&str]) -> Result<(Installed, &'a [&'a str]), String> {
+    let ["--wheel", file, rest @ ..] = args else {
+        return Ok((Installed::build(&["--profile=release"], rivals)?, args));
+    };
+    let wheel = path::absolute(file).map_err(at(Path::new(file)))?;
+    Ok((Installed::of_wheel(&wheel, rivals)?, rest))
 }
 
 fn require_python() -> Result<(), String> {
