@@ -9,18 +9,30 @@ use tokio::net::TcpStream;
 pub const PUBLISH: u8 = 3;
 pub const PUBACK: u8 = 4;
 
+const CLEAN_SESSION: u8 = 2;
+
 pub struct Client {
     stream: TcpStream,
     input: Vec<u8>,
 }
 
 impl Client {
+    /// Connects with a clean session.
     pub async fn connect(address: SocketAddr, id: &str) -> io::Result<Self> {
+        Self::connect_with_flags(address, id, CLEAN_SESSION).await
+    }
+
+    /// Connects with a persistent session.
+    pub async fn resume(address: SocketAddr, id: &str) -> io::Result<Self> {
+        Self::connect_with_flags(address, id, 0).await
+    }
+
+    async fn connect_with_flags(address: SocketAddr, id: &str, flags: u8) -> io::Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let mut client = Self { stream, input: Vec::new() };
-        // A clean session with a keep-alive of ten minutes.
-        client.request(0x10, &[&string("MQTT"), &[4, 2, 2, 88], &string(id)]).await?;
+        // The keep-alive is ten minutes.
+        client.request(0x10, &[&string("MQTT"), &[4, flags, 2, 88], &string(id)]).await?;
         Ok(client)
     }
 
@@ -28,14 +40,39 @@ impl Client {
         self.request(0x82, &[&[0, 1], &string(filter), &[qos]]).await
     }
 
-    /// Sends a packet, and checks the return code of its reply.
+    /// Publishes at QoS 1, and waits for the acknowledgement.
+    pub async fn publish(&mut self, topic: &str, payload: &[u8], retain: bool) -> io::Result<()> {
+        let control = PUBLISH << 4 | 1 << 1 | u8::from(retain);
+        self.request(control, &[&string(topic), &[0, 1], payload]).await
+    }
+
+    /// Reads once, acknowledges the messages, which must have QoS 1, and returns their number.
+    pub async fn receive(&mut self, payload_length: usize) -> io::Result<usize> {
+        let mut acknowledgements = Vec::new();
+        let acknowledge = |_, body: &[u8]| {
+            let pid = &body[body.len() - payload_length - 2..];
+            acknowledgements.push([PUBACK << 4, 2, pid[0], pid[1]]);
+        };
+        self.read(64 << 10, acknowledge).await?;
+        self.write(acknowledgements.as_flattened()).await?;
+        Ok(acknowledgements.len())
+    }
+
+    /// Sends a packet, and checks the last byte of its reply: a return code, or the packet id 1.
+    ///
+    /// Reads nothing beyond the reply, which retained or queued messages may follow at once.
     async fn request(&mut self, control: u8, parts: &[&[u8]]) -> io::Result<()> {
         self.write(&packet(control, parts)).await?;
-        let mut code = None;
-        while code.is_none() {
-            self.read(64, |_, body| code = body.last().copied()).await?;
+        let mut header = [0; 2];
+        self.stream.read_exact(&mut header).await?;
+        let mut body = vec![0; header[1].into()];
+        self.stream.read_exact(&mut body).await?;
+        // The type of a reply is the next after that of its request.
+        let is_reply = header[0] >> 4 == (control >> 4) + 1;
+        if is_reply && matches!(body.last(), Some(0 | 1)) {
+            return Ok(());
         }
-        if code <= Some(1) { Ok(()) } else { Err(io::Error::other(format!("refused with {code:?}"))) }
+        Err(io::Error::other(format!("unexpected reply {header:?} {body:?}")))
     }
 
     pub async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {

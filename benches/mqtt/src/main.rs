@@ -1,10 +1,13 @@
-//! Compares `peerchannel mqtt` with Mosquitto: throughput on one listener and across two, and idle memory.
+//! Compares `peerchannel mqtt` with Mosquitto: throughput on one listener and across two, and memory with idle
+//! clients and with retained messages. Also times a failover between listeners.
 //!
 //! Usage: `peerchannel-mqtt-bench PEERCHANNEL [--runs N] [--window N] [--store] [WORD...]`. Words select the rows
-//! that contain them. The systems take turns, and each run has new processes. Linux only.
+//! that contain them all. The systems take turns, and each run has new processes. Linux only.
 
 mod client;
+mod failover;
 mod load;
+mod retained;
 mod systems;
 
 use std::path::PathBuf;
@@ -15,6 +18,16 @@ use self::load::Workload;
 use self::systems::{Running, System};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+const ROWS: [&str; 7] = [
+    "1 to 100, QoS 0",
+    "1 to 100, QoS 1",
+    "1000 to 1, QoS 0",
+    "1000 to 1, QoS 1",
+    "memory",
+    "retained",
+    "failover",
+];
 
 const IDLE_CLIENTS: usize = 10_000;
 
@@ -32,30 +45,50 @@ async fn main() -> Result<()> {
     let options = Options::parse()?;
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
-    println!(
-        "| Workload, deliveries/s | Mosquitto | One listener | Ratio (≥ 1) | Two listeners | Ratio (≥ 0.7) |"
-    );
-    println!("|---|---:|---:|---:|---:|---:|");
-    for (publishers, subscribers, messages) in [(1, 100, 10_000), (1000, 1, 300)] {
-        for qos in [0, 1] {
-            let name = format!("{publishers} to {subscribers}, QoS {qos}");
-            if options.selects(&name) {
-                let workload = Workload { publishers, subscribers, messages, qos, window: options.window };
-                let [theirs, one, two] = throughput(&options, workload).await?;
-                println!(
-                    "| {name} | {theirs:.0} | {one:.0} | {:.2} | {two:.0} | {:.2} |",
-                    one / theirs,
-                    two / theirs
-                );
-            }
-        }
-    }
+    print_rates(&options).await?;
     if options.selects("memory") {
         let (theirs, ours) =
             (memory(&options, System::Mosquitto).await?, memory(&options, System::Listeners(1)).await?);
         println!(
             "\n{IDLE_CLIENTS} idle clients: Mosquitto {theirs:.1} MB, one listener {ours:.1} MB, ratio {:.2} (≤ 3)",
             ours / theirs
+        );
+    }
+    if options.selects("retained") {
+        retained::print_table(&options.binary).await?;
+    }
+    if options.selects("failover") {
+        failover::print_table(&options.binary, options.runs).await?;
+    }
+    Ok(())
+}
+
+async fn print_rates(options: &Options) -> Result<()> {
+    let mut rows = Vec::new();
+    for (publishers, subscribers, messages) in [(1, 100, 10_000), (1000, 1, 300)] {
+        for qos in [0, 1] {
+            let name = format!("{publishers} to {subscribers}, QoS {qos}");
+            if options.selects(&name) {
+                rows.push((
+                    name,
+                    Workload { publishers, subscribers, messages, qos, window: options.window },
+                ));
+            }
+        }
+    }
+    if rows.is_empty() {
+        return Ok(());
+    }
+    println!(
+        "| Workload, deliveries/s | Mosquitto | One listener | Ratio (≥ 1) | Two listeners | Ratio (≥ 0.7) |"
+    );
+    println!("|---|---:|---:|---:|---:|---:|");
+    for (name, workload) in rows {
+        let [theirs, one, two] = throughput(options, workload).await?;
+        println!(
+            "| {name} | {theirs:.0} | {one:.0} | {:.2} | {two:.0} | {:.2} |",
+            one / theirs,
+            two / theirs
         );
     }
     Ok(())
@@ -88,7 +121,7 @@ async fn memory(options: &Options, system: System) -> Result<f64> {
         clients.push(client);
     }
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
-    Ok(running.resident_bytes()? / 1e6)
+    Ok(running.memory()?.total)
 }
 
 impl Options {
@@ -102,19 +135,15 @@ impl Options {
                 "--runs" => options.runs = count().ok_or("--runs needs a positive number")?,
                 "--window" => options.window = count().ok_or("--window needs a positive number")?,
                 "--store" => options.has_store = true,
-                word if ["1 to 100, QoS 0 QoS 1", "1000 to 1, QoS 0", "memory"]
-                    .iter()
-                    .any(|row| row.contains(word)) =>
-                {
-                    options.words.push(arg);
-                }
-                _ => {
-                    return Err(format!(
-                        "unknown argument {arg:?}: use --runs, --window, --store or a part of a row's name"
-                    )
-                    .into());
-                }
+                _ => options.words.push(arg),
             }
+        }
+        if !ROWS.iter().any(|row| options.selects(row)) {
+            let words = options.words;
+            return Err(format!(
+                "no row contains all of {words:?}: the rows are {ROWS:?}, and the options --runs, --window and --store"
+            )
+            .into());
         }
         Ok(options)
     }

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::Result;
@@ -24,73 +25,111 @@ pub enum System {
     Listeners(usize),
 }
 
+/// The resident memory of a process, in MB.
+pub struct Memory {
+    pub total: f64,
+    /// Without mapped files, such as the program itself.
+    pub anonymous: f64,
+}
+
 pub struct Running {
-    processes: Vec<(Child, SocketAddr)>,
-    folder: TempDir,
+    brokers: Vec<Broker>,
+    _folder: TempDir,
+}
+
+struct Broker {
+    command: Command,
+    child: Child,
+    address: SocketAddr,
 }
 
 impl Running {
     pub async fn start(system: System, binary: &Path, has_store: bool) -> Result<Self> {
-        let mut running = Self { processes: Vec::new(), folder: tempfile::tempdir()? };
-        let (folder, seed) =
-            (running.folder.path().to_owned(), UdpSocket::bind("127.0.0.1:0")?.local_addr()?);
+        let folder = tempfile::tempdir()?;
+        let seed = UdpSocket::bind("127.0.0.1:0")?.local_addr()?;
+        let mut brokers = Vec::new();
         for index in 0..if let System::Listeners(count) = system { count } else { 1 } {
             let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-            let mut command;
-            if let System::Mosquitto = system {
-                let file = folder.join("mosquitto.conf");
-                std::fs::write(&file, format!("listener {} 127.0.0.1\n{MOSQUITTO}", address.port()))?;
-                command = Command::new("mosquitto");
-                command.arg("-c").arg(file);
-            } else {
-                let [listen, resolver] = if index == 0 {
-                    [seed.to_string(), "none".into()]
-                } else {
-                    ["127.0.0.1:0".into(), seed.to_string()]
-                };
-                command = Command::new(binary);
-                command.args([
-                    "mqtt",
-                    "bench",
-                    "--open",
-                    "--no-config",
-                    "--log",
-                    "error",
-                    "--listen",
-                    &listen,
-                ]);
-                command.args(["--resolver", &resolver, "--mqtt-listen", &address.to_string()]);
-                command.args(has_store.then(|| format!("--store={}/{index}", folder.display())));
-            }
+            let mut command = match system {
+                System::Mosquitto => mosquitto(address, folder.path(), has_store)?,
+                System::Listeners(_) => {
+                    let mut command = listener(binary, address, seed, index == 0);
+                    command.args(has_store.then(|| format!("--store={}/{index}", folder.path().display())));
+                    command
+                }
+            };
             let child =
                 command.stdout(Stdio::null()).spawn().map_err(|error| format!("{command:?}: {error}"))?;
-            running.processes.push((child, address));
+            brokers.push(Broker { command, child, address });
             wait_for(address).await?;
         }
-        Ok(running)
+        Ok(Self { brokers, _folder: folder })
     }
 
     pub fn first(&self) -> SocketAddr {
-        self.processes[0].1
+        self.brokers[0].address
     }
 
     pub fn last(&self) -> SocketAddr {
-        self.processes[self.processes.len() - 1].1
+        self.brokers[self.brokers.len() - 1].address
     }
 
-    pub fn resident_bytes(&self) -> Result<f64> {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.processes[0].0.id()))?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).ok_or("no VmRSS")?;
-        Ok(line.trim_end_matches("kB").trim().parse::<f64>()? * 1024.0)
+    /// Stops the first broker with SIGTERM, and starts it again.
+    pub async fn restart_first(&mut self) -> Result<()> {
+        let broker = &mut self.brokers[0];
+        kill_process(Pid::from_child(&broker.child), Signal::TERM)?;
+        broker.child.wait()?;
+        broker.child = broker.command.spawn()?;
+        wait_for(broker.address).await
+    }
+
+    /// Stops the first broker with SIGKILL.
+    pub fn kill_first(&mut self) {
+        self.brokers.remove(0);
+    }
+
+    /// Returns the memory of the first broker.
+    pub fn memory(&self) -> Result<Memory> {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.brokers[0].child.id()))?;
+        let megabytes = |field: &str| -> Result<f64> {
+            let value = status.lines().find_map(|line| line.strip_prefix(field));
+            let value = value.ok_or_else(|| format!("the kernel does not report {field}"))?;
+            Ok(value.trim_end_matches("kB").trim().parse::<f64>()? * 1024.0 / 1e6)
+        };
+        Ok(Memory { total: megabytes("VmRSS:")?, anonymous: megabytes("RssAnon:")? })
     }
 }
 
-impl Drop for Running {
+impl Drop for Broker {
     fn drop(&mut self) {
-        for (child, _) in &mut self.processes {
-            let _ = child.kill().and_then(|()| child.wait());
-        }
+        let _ = self.child.kill().and_then(|()| self.child.wait());
     }
+}
+
+fn mosquitto(address: SocketAddr, folder: &Path, has_store: bool) -> Result<Command> {
+    let mut settings = format!("listener {} 127.0.0.1\n{MOSQUITTO}", address.port());
+    if has_store {
+        // Started as root, Mosquitto would change to a user that cannot write to the folder.
+        settings += &format!("user root\npersistence true\npersistence_location {}/\n", folder.display());
+    }
+    let file = folder.join("mosquitto.conf");
+    std::fs::write(&file, settings)?;
+    let mut command = Command::new("mosquitto");
+    command.arg("-c").arg(file);
+    Ok(command)
+}
+
+/// Returns the command of a listener that is the member at `seed`, or joins it.
+fn listener(binary: &Path, address: SocketAddr, seed: SocketAddr, is_seed: bool) -> Command {
+    let mut command = Command::new(binary);
+    command.args(["mqtt", "bench", "--open", "--no-config", "--log", "error"]);
+    command.args(["--mqtt-listen", &address.to_string()]);
+    if is_seed {
+        command.args(["--listen", &seed.to_string(), "--resolver", "none"]);
+    } else {
+        command.args(["--listen", "127.0.0.1:0", "--resolver", &seed.to_string()]);
+    }
+    command
 }
 
 async fn wait_for(address: SocketAddr) -> Result<()> {
