@@ -34,6 +34,23 @@ fn node_joins_on_a_lan_with_only_the_mesh_name_and_password() {
     bob.wait_from(0, "message", Duration::from_secs(2), |event| event["payload"] == "over the cable");
 }
 
+/// An interface keeps its address when it loses its carrier, but no longer carries multicast.
+#[test]
+fn nodes_on_one_machine_meet_while_its_cable_is_unplugged() {
+    let cable = match Cable::new() {
+        Ok(cable) => cable,
+        Err(why) => return skip("nodes_on_one_machine_meet_while_its_cable_is_unplugged", &why),
+    };
+    let place = Place::open();
+    let ann = cable.node(0, "ann", &place, &[]);
+    ann.addr();
+    cable.ip(1, &["link", "set", "cable", "down"]);
+    // The kernel reports a lost carrier within a second.
+    std::thread::sleep(Duration::from_secs(2));
+    let bob = cable.node(0, "bob", &place, &[]);
+    ann.wait_from(0, "member_up", FOUND, |event| event["node"] == bob.id());
+}
+
 /// Both members are behind a kernel NAT without port forwarding, and both can reach a public node.
 #[test]
 fn direct_message_crosses_two_home_nats() {

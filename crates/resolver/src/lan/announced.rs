@@ -22,7 +22,8 @@ impl Announced {
     /// Selects the addresses of a node that is registered with `registered` and bound to `listening`.
     ///
     /// An interface's link-local addresses are announced if it has no others, whatever addresses the
-    /// machine's other interfaces have.
+    /// machine's other interfaces have. Loopback is announced while no other link carries an address, as
+    /// when the only cable is unplugged.
     pub(super) fn new(
         registered: &[SocketAddr],
         listening: Option<SocketAddr>,
@@ -36,7 +37,16 @@ impl Announced {
                 let served = interfaces.addresses().iter().filter(|ip| ip.is_ipv4() || listening.is_ipv6());
                 let is_useful = |ip| is_routable(ip) || interfaces.is_on_unconfigured_interface(ip);
                 let own = served.map(|ip| SocketAddr::new(*ip, listening.port()));
-                own.filter(|address| is_useful(address.ip()) || registered.contains(address)).collect()
+                let (mut selected, others): (Vec<_>, Vec<_>) =
+                    own.partition(|address| is_useful(address.ip()) || registered.contains(address));
+                let has_link = |address: &SocketAddr| {
+                    interfaces.links().any(|link| interfaces.is_valid_on(link, address.ip()))
+                };
+                if !selected.iter().any(has_link) {
+                    let loopback = others.into_iter().filter(|address| address.ip().is_loopback());
+                    selected.extend(loopback.filter(has_link));
+                }
+                selected
             }
             Some(listening) => vec![listening],
             None => Vec::new(),
