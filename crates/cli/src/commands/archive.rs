@@ -35,7 +35,6 @@ pub(super) async fn run(args: ArchiveArgs, settings: &Settings, mut stop: Stop) 
         () = stop.requested() => Ok(()),
         failure = watch_as_first(&mesh, events) => Err(failure),
     };
-    // Messages that no other member takes custody of are already on disk.
-    mesh.leave().await;
-    result
+    let left = session::leave_as_archive(&mesh).await;
+    result.and(left)
 }

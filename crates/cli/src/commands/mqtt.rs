@@ -57,13 +57,8 @@ pub(super) async fn run(args: MqttArgs, settings: &Settings, mut stop: Stop) -> 
         result = result.and(say(&MqttLine::stats(&broker.stats()).text()));
     }
     broker.stop().await;
-    // With a store, messages that no other member takes over are on disk.
-    if mesh.store_status().is_some() {
-        mesh.leave().await;
-    } else {
-        session::leave(&mesh).await;
-    }
-    result
+    let left = session::leave_as_archive(&mesh).await;
+    result.and(left)
 }
 
 /// Prepares the process for a listener, and amends the options of its node.

@@ -156,6 +156,26 @@ mod full_disk {
     }
 
     #[test]
+    fn last_member_fails_if_it_stops_with_messages_that_its_full_disk_refused() {
+        for command in ["archive m", "mqtt m --mqtt-listen 127.0.0.1:0"] {
+            let steps = format!(
+                r#"
+                run() {{ "$PC" {command} --open --listen "$AT" --resolver none --store disk/s >&2 & pid=$!; }}
+                stop() {{ kill $pid; stopping=$pid; pid=; wait $stopping; }}
+                run; pc publish m --channel c --stored 1 first; stop
+                run; pc publish m --channel c --stored 1 second; fill
+                seq -f %100000g 20 | pc publish m --channel c
+                echo "stopping on a full disk" >&2; stop
+                "#
+            );
+            let test = "last_member_fails_if_it_stops_with_messages_that_its_full_disk_refused";
+            let Some(ran) = script(test, &steps) else { return };
+            ran.expect(1, &["stopping on a full disk", "after the store failed may be lost", "is full"]);
+            assert!(!ran.stderr.contains("warning: no other member"), "{}", ran.stderr);
+        }
+    }
+
+    #[test]
     fn migration_without_space_leaves_store_unchanged() {
         let steps = r#"
             cp -r "$RELEASED/archive" disk/s; fill
