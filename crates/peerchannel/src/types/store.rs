@@ -307,7 +307,10 @@ fn shortfall(archives: usize, wanted: usize, failure: Option<&str>) -> String {
     match failure {
         Some(failure) => format!("one reports: {}", Printable(failure)),
         None if archives < wanted => {
-            format!("the mesh has {archives} for this channel, so start another member with a store")
+            format!(
+                "the mesh has {archives} for this channel within reach, so check the network and the channels \
+                 that each archive keeps, or start another member with a store"
+            )
         }
         None => "the others did not answer in time".to_owned(),
     }
