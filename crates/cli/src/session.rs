@@ -492,51 +492,29 @@ pub(crate) async fn leave_as_consumer(mesh: &Mesh, consumed: impl Fn(&ChannelNam
     let absent = members
         .iter()
         .any(|member| !member.own && (member.suspended || member.status == MemberStatus::Failed));
-    warn_of_unplaced(leave_and_count(mesh, |channel| absent || !consumed(channel)).await);
-}
-
-/// Leaves the mesh like [`leave`], for a member that may have a store. Messages that it cannot hand off are
-/// on its disk, and are reported only if the store has failed.
-///
-/// # Errors
-/// Fails if the store still cannot write, so that its newest messages exist nowhere after this process.
-pub(crate) async fn leave_as_archive(mesh: &Mesh) -> Result<(), Failure> {
-    let unplaced = leave_and_count(mesh, |_| true).await;
-    let store = mesh.store_status();
-    if let Some(error) = store.as_ref().and_then(|store| store.failure.as_ref())
-        && unplaced > 0
-    {
-        return Err(Failure::runtime(format!(
-            "messages that arrived after the store failed may be lost, because no other member took them over: {error}"
-        )));
-    }
-    // A store that has just recovered may not have written all that it missed.
-    if store.is_none_or(|store| store.failures > 0) {
-        warn_of_unplaced(unplaced);
-    }
-    Ok(())
-}
-
-/// Leaves, and returns how many messages in the `counted` channels this node could not hand off.
-async fn leave_and_count(mesh: &Mesh, counted: impl Fn(&ChannelName) -> bool) -> u64 {
     let mut events = mesh.events();
     mesh.leave().await;
     let mut unplaced = 0_u64;
     while let Some(event) = events.try_next() {
         if let MeshEvent::HandoffFailed { channel, first, last, .. } = event
-            && counted(&channel)
+            && (absent || !consumed(&channel))
         {
             unplaced = unplaced.saturating_add(last.get() - first.get() + 1);
         }
     }
-    unplaced
-}
-
-fn warn_of_unplaced(unplaced: u64) {
     if unplaced > 0 {
         tell(&format!(
             "warning: no other member took over the messages that this node kept ({unplaced}); members that are offline may miss them"
         ));
+    }
+}
+
+/// Fails if the node has left with a store that could not write. A command whose job is to store messages
+/// calls it last.
+pub(crate) fn check_store(mesh: &Mesh) -> Result<(), Failure> {
+    match mesh.store_status().and_then(|status| status.failure) {
+        Some(error) => Err(Failure::runtime(error.to_string())),
+        None => Ok(()),
     }
 }
 

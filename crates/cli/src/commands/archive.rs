@@ -35,6 +35,7 @@ pub(super) async fn run(args: ArchiveArgs, settings: &Settings, mut stop: Stop) 
         () = stop.requested() => Ok(()),
         failure = watch_as_first(&mesh, events) => Err(failure),
     };
-    let left = session::leave_as_archive(&mesh).await;
-    result.and(left)
+    // Messages that no other member takes custody of are on disk, unless the store has failed.
+    mesh.leave().await;
+    result.and(session::check_store(&mesh))
 }

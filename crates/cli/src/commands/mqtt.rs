@@ -57,8 +57,13 @@ pub(super) async fn run(args: MqttArgs, settings: &Settings, mut stop: Stop) -> 
         result = result.and(say(&MqttLine::stats(&broker.stats()).text()));
     }
     broker.stop().await;
-    let left = session::leave_as_archive(&mesh).await;
-    result.and(left)
+    // With a store, messages that no other member takes over are on disk, unless the store has failed.
+    if mesh.store_status().is_some() {
+        mesh.leave().await;
+    } else {
+        session::leave(&mesh).await;
+    }
+    result.and(session::check_store(&mesh))
 }
 
 /// Prepares the process for a listener, and amends the options of its node.

@@ -170,8 +170,7 @@ mod full_disk {
             );
             let test = "last_member_fails_if_it_stops_with_messages_that_its_full_disk_refused";
             let Some(ran) = script(test, &steps) else { return };
-            ran.expect(1, &["stopping on a full disk", "after the store failed may be lost", "is full"]);
-            assert!(!ran.stderr.contains("warning: no other member"), "{}", ran.stderr);
+            ran.expect(1, &["stopping on a full disk", "closed with unwritten messages"]);
         }
     }
 

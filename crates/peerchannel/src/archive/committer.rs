@@ -83,6 +83,7 @@ impl Committer {
                 self.maintain().await;
             }
             if is_last {
+                self.report_unwritten();
                 let close = |store: &Store| {
                     store.close();
                     Ok(())
@@ -146,6 +147,21 @@ impl Committer {
             }
             _ => {}
         }
+    }
+
+    /// Reports messages that were only in memory when the store closed. The mesh's events have ended by then,
+    /// so the report goes to the log and the store's status.
+    fn report_unwritten(&self) {
+        if !self.writer.has_unwritten() {
+            return;
+        }
+        let error = StoreError::Io {
+            path: self.writer.store().path().to_owned(),
+            detail: "it closed with unwritten messages, which are lost unless another member has them"
+                .to_owned(),
+        };
+        tracing::error!(%error, "the message store failed");
+        self.monitor.set_failure(Some(error));
     }
 
     fn now(&self) -> ClockReading {

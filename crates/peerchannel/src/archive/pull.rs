@@ -30,7 +30,11 @@ pub(super) async fn from_memory(host: Arc<Host>, writer: Arc<Writer>, demands: A
             let host = host.clone();
             let writer = writer.clone();
             let task = async move {
+                let drops = writer.drops();
                 let is_complete = fetch(&host, &writer, pull, offered).await.is_some();
+                if is_complete && pull == Pull::Sweep(None) {
+                    writer.note_repaired(drops);
+                }
                 sleep(if is_complete { ROUND_INTERVAL_MIN } else { RETRY }).await;
                 (pull, is_complete)
             };

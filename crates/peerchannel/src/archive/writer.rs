@@ -65,6 +65,10 @@ struct State {
     /// For each stream, the number of [`Watchlist`]s that contain it. Batches of these streams are committed
     /// without delay.
     watchers: HashMap<StreamId, usize>,
+    /// How often the core's batches were dropped, by a failed commit or because the queue was full.
+    drops: u64,
+    /// How many of those `drops` have been made up for from this node's memory.
+    drops_repaired: u64,
     closed: bool,
 }
 
@@ -163,6 +167,7 @@ impl Writer {
     ) {
         let mut state = self.lock();
         if state.waiting.bytes + state.writing.bytes > QUEUE_BYTES_MAX {
+            state.drops += 1;
             return self.demands.note_missed();
         }
         let was_behind = state.is_behind();
@@ -200,6 +205,22 @@ impl Writer {
         // Positions in `writing` are earlier, so they come last and overwrite those in `waiting`.
         let positions = state.waiting.positions.iter().chain(&state.writing.positions);
         positions.map(|(stream, at)| (stream.clone(), *at)).collect()
+    }
+
+    /// Returns how often batches have been dropped so far.
+    pub(super) fn drops(&self) -> u64 {
+        self.lock().drops
+    }
+
+    /// Records that the store has everything that this node held in memory after `drops` drops.
+    pub(super) fn note_repaired(&self, drops: u64) {
+        self.lock().drops_repaired = drops;
+    }
+
+    /// Returns whether batches were dropped, and have not been written since.
+    pub(super) fn has_unwritten(&self) -> bool {
+        let state = self.lock();
+        state.drops > state.drops_repaired
     }
 
     /// Runs a store operation without blocking the async executor.
@@ -260,8 +281,9 @@ impl Writer {
     pub(super) fn end_commit(&self, group: Group, commit: Commit, registry: &Registry) {
         let mut state = self.lock();
         let was_behind = state.is_behind();
-        state.writing = Load::default();
+        let written = std::mem::take(&mut state.writing);
         if commit.is_err() {
+            state.drops += u64::from(written.bytes > 0);
             state.changes.carry_over(&group.changes);
         }
         drop(state);

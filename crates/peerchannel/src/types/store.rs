@@ -201,7 +201,8 @@ pub struct StoreStatus {
     pub id: StoreId,
     /// The store's rules, sizes and damage, at most about a second old.
     pub health: Health,
-    /// The error that currently prevents writes, if any.
+    /// The error that currently prevents writes, if any. After the node has left, it also reports messages
+    /// that the store had missed during a failure, and had not yet written.
     pub failure: Option<StoreError>,
     /// The number of times that the store went from working to failing.
     pub failures: u64,

@@ -183,6 +183,36 @@ async fn full_disk_delays_receipts_but_not_live_delivery() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn archive_that_leaves_has_stored_or_reported_what_its_full_disk_refused() {
+    // The seconds from the freeing of space to the leave, if space is freed.
+    for freed_before in [None, Some(0), Some(10)] {
+        let (mut world, disk) = (World::new(), SimulatedDisk::default());
+        let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+        let ann = join_via(&archive, world.join("ann")).await;
+        publish(&ann, "c", 0..1, 1).await;
+        disk.set_full(true);
+        // The archive's own messages are in nobody's custody.
+        within(archive.channel("c").publish("1").await.unwrap().committed()).await.unwrap();
+        ann.leave().await;
+        sleep(Duration::from_secs(5)).await;
+        if let Some(seconds) = freed_before {
+            disk.set_full(false);
+            sleep(Duration::from_secs(seconds)).await;
+        }
+        archive.leave().await;
+
+        if let Some(error) = archive.store_status().unwrap().failure {
+            assert!(error.to_string().contains("unwritten messages"), "{error}");
+            assert_ne!(freed_before, Some(10));
+        } else {
+            disk.set_full(false);
+            let restarted = world.join("restarted").store_with(on(&disk)).await.unwrap();
+            expect(&mut history(&restarted, "c", ALL).await, 0..2).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn reader_is_notified_when_history_is_expired_or_unreachable() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let options = |disk| on(disk).keep("c".parse().unwrap(), Limits::default().bytes(800));
