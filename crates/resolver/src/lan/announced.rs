@@ -95,6 +95,17 @@ mod tests {
     }
 
     #[test]
+    fn loopback_is_announced_only_while_no_other_link_is_up() {
+        let on_loopback = |up: &[(u32, &str)]| {
+            let interfaces = Interfaces::of(up);
+            let announced = Announced::new(&[at("192.168.1.7:4000")], Some(at("[::]:4000")), &interfaces);
+            announced.on(LinkId::v4(1), &interfaces)
+        };
+        assert_eq!(on_loopback(&[(1, "127.0.0.1")]), [at("127.0.0.1:4000").ip()]);
+        assert!(on_loopback(&[(1, "127.0.0.1"), (2, "192.168.1.7")]).is_empty());
+    }
+
+    #[test]
     fn link_local_addresses_are_announced_only_on_their_unconfigured_interface() {
         let (wifi, bridge, cable, second_cable) = (2, 3, 4, 5);
         let interfaces = Interfaces::of(&[
