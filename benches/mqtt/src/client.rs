@@ -46,16 +46,19 @@ impl Client {
         self.request(control, &[&string(topic), &[0, 1], payload]).await
     }
 
-    /// Reads once, acknowledges the messages, which must have QoS 1, and returns their number.
-    pub async fn receive(&mut self, payload_length: usize) -> io::Result<usize> {
+    /// Reads once, acknowledges the messages, which must have QoS 1, and returns their payloads.
+    pub async fn receive(&mut self) -> io::Result<Vec<Vec<u8>>> {
         let mut acknowledgements = Vec::new();
+        let mut payloads = Vec::new();
         let acknowledge = |_, body: &[u8]| {
-            let pid = &body[body.len() - payload_length - 2..];
-            acknowledgements.push([PUBACK << 4, 2, pid[0], pid[1]]);
+            let topic_length = usize::from(u16::from_be_bytes([body[0], body[1]]));
+            let (pid, payload) = body[2 + topic_length..].split_at(2);
+            acknowledgements.extend([PUBACK << 4, 2, pid[0], pid[1]]);
+            payloads.push(payload.to_vec());
         };
         self.read(64 << 10, acknowledge).await?;
-        self.write(acknowledgements.as_flattened()).await?;
-        Ok(acknowledgements.len())
+        self.write(&acknowledgements).await?;
+        Ok(payloads)
     }
 
     /// Sends a packet, and checks the last byte of its reply: a return code, or the packet id 1.

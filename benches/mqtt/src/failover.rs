@@ -1,5 +1,6 @@
 //! The pause that clients see when their listener is killed, and they reconnect to another.
 
+use std::collections::HashSet;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,7 +13,6 @@ use crate::client::Client;
 use crate::systems::{Running, System};
 
 const TOPIC: &str = "bench/failover";
-const PAYLOAD: [u8; 256] = [b'x'; 256];
 
 /// The time between an acknowledgement and the next message.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -69,9 +69,17 @@ async fn longest_pauses(binary: &Path, listeners: usize, runs: usize) -> Result<
 
 /// Uses `client` until its listener fails, and then the one at `next`. Returns the longest pause from then on.
 async fn run_client(mut client: Client, id: &str, role: Role, next: SocketAddr) -> io::Result<Duration> {
-    let mut last_progress = Instant::now();
-    while role.step(&mut client).await.is_ok() {
-        last_progress = Instant::now();
+    let began = Instant::now();
+    let mut done = HashSet::new();
+    let mut last_progress = began;
+    let error = loop {
+        match role.step(&mut client, &mut done).await {
+            Ok(()) => last_progress = Instant::now(),
+            Err(error) => break error,
+        }
+    };
+    if began.elapsed() < HALF_RUN - Duration::from_secs(1) {
+        return Err(error);
     }
 
     // The publisher ends last, so that the subscribers get messages until they end.
@@ -82,22 +90,37 @@ async fn run_client(mut client: Client, id: &str, role: Role, next: SocketAddr) 
     let mut client = Client::resume(next, id).await?;
     let mut longest = Duration::ZERO;
     while last_progress < end {
-        role.step(&mut client).await?;
+        role.step(&mut client, &mut done).await?;
         longest = longest.max(last_progress.elapsed());
         last_progress = Instant::now();
     }
-    Ok(longest)
+    // The newest messages of a shared subscription may still be out of order.
+    match (0..done.len() * 9 / 10).find(|number| !done.contains(&payload(*number))) {
+        Some(number) => Err(io::Error::other(format!("{id}: message {number} is missing"))),
+        None => Ok(longest),
+    }
+}
+
+fn payload(number: usize) -> Vec<u8> {
+    format!("{number:256}").into_bytes()
 }
 
 impl Role {
-    /// Publishes a message, or receives some.
-    async fn step(self, client: &mut Client) -> io::Result<()> {
+    /// Publishes the next message, or receives until one is new, and adds it to `done`.
+    async fn step(self, client: &mut Client, done: &mut HashSet<Vec<u8>>) -> io::Result<()> {
+        let count = done.len();
         match self {
             Self::Publisher => {
                 sleep(INTERVAL).await;
-                client.publish(TOPIC, &PAYLOAD, false).await
+                client.publish(TOPIC, &payload(count), false).await?;
+                done.insert(payload(count));
             }
-            Self::Subscriber { .. } => client.receive(PAYLOAD.len()).await.map(drop),
+            Self::Subscriber { .. } => {
+                while done.len() == count {
+                    done.extend(client.receive().await?);
+                }
+            }
         }
+        Ok(())
     }
 }

@@ -2,7 +2,8 @@
 //! clients and with retained messages. Also times a failover between listeners.
 //!
 //! Usage: `peerchannel-mqtt-bench PEERCHANNEL [--runs N] [--window N] [--store] [WORD...]`. Words select the rows
-//! that contain them all. The systems take turns, and each run has new processes. Linux only.
+//! that contain them all. `--store` also turns on Mosquitto's persistence. The systems take turns, and each
+//! run has new processes. Linux only.
 
 mod client;
 mod failover;

@@ -51,7 +51,7 @@ async fn read_all(running: &Running) -> Result<()> {
     subscriber.subscribe("bench/#", 1).await?;
     let mut received = 0;
     while received < TOPICS {
-        received += subscriber.receive(PAYLOAD.len()).await?;
+        received += subscriber.receive().await?.len();
     }
     Ok(())
 }
