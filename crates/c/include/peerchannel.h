@@ -57,7 +57,8 @@ int64_t pc_next(int64_t node, int32_t timeout_ms);
 /* Cancels a call if it is running, and frees its reply and the object that it created. */
 int64_t pc_release(int64_t node, int64_t call);
 
-/* Releases all calls, leaves the mesh within 2 s, and stops the node's threads.
+/* Releases all calls, leaves the mesh within 2 s, and waits until the node's threads have ended.
+ * A slow disk or a silent name server can prolong that wait, by a minute at most.
  * Threads that wait for the node get PC_STALE_HANDLE. */
 int64_t pc_close(int64_t node);
 

@@ -19,8 +19,9 @@ use crate::status::Status;
 /// Maximum number of a node's worker threads (a guess).
 const WORKERS_MAX: usize = 4;
 
-/// How long closing waits for blocking work, such as the lookup of a host name.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long closing waits for the node's threads to end. They may get little of a busy machine, or be in a write
+/// or in the lookup of a host name, which takes glibc up to 30 s.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 
 static NODES: Mutex<BTreeMap<Id, (Arc<Node>, Runtime)>> = Mutex::new(BTreeMap::new());
 
@@ -130,5 +131,26 @@ impl Node {
             return std::thread::scope(|scope| scope.spawn(work).join()).map_err(|_| Status::Internal);
         }
         Ok(work())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+
+    #[test]
+    fn closing_waits_for_a_slow_thread() {
+        let id = Node::open().unwrap();
+        let (steps, done) = mpsc::channel();
+        Node::find(id).unwrap().runtime.spawn_blocking(move || {
+            steps.send("started").unwrap();
+            std::thread::sleep(Duration::from_secs(3));
+            steps.send("finished").unwrap();
+        });
+        assert_eq!(done.recv(), Ok("started"));
+        Node::close(id).unwrap();
+        assert_eq!(done.try_recv(), Ok("finished"));
     }
 }
