@@ -126,9 +126,12 @@ impl<'a> Memory<'a> {
         })
     }
 
+    /// Returns the record of a publisher that the member table has forgotten. Readers need it where rights apply,
+    /// and an archive needs it to store what it could not write at first.
     fn former(&self, stream: &StreamId) -> Option<PublisherRecord> {
         let trust = self.host.trust();
-        if trust.has_restricted() { trust.former_records().get(stream.origin) } else { None }
+        let is_needed = trust.has_restricted() || self.host.archive().is_some();
+        if is_needed { trust.former_records().get(stream.origin) } else { None }
     }
 
     fn read<T>(&self, read: impl FnOnce(Retention<'_>) -> T) -> Result<T, StoreError> {

@@ -15,6 +15,7 @@ use rcgen::{
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::common::{PASSWORD, at, event, next_message, timing, within};
+use crate::world::World;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -263,6 +264,31 @@ async fn archived_messages_stay_readable_after_their_certificate_expires() {
     let mut history = ann.channel("a").subscribe().history(History::Last(9)).await.unwrap();
     let first = within(history.next()).await;
     assert!(matches!(&first, Some(Incoming::Message(message)) if message.text() == "before"), "{first:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn archive_recovers_the_message_of_a_publisher_that_left_long_before_its_disk_was_freed() {
+    let (authority, disk) = (Authority::new("plant authority"), SimulatedDisk::default());
+    authority.issue("ann", 1, SystemTime::now() + DAY);
+    authority.issue("bob", 2, SystemTime::now() + DAY);
+    let mut world = World::new();
+    let mut member = |name| world.join_mesh("plant", name).certificate(authority.files(name));
+    let ann = member("ann").store_with(StoreOptions::on_disk(disk.clone())).await.unwrap();
+    let bob = member("bob").resolver(at(&ann)).await.unwrap();
+    within(bob.wait_online()).await.unwrap();
+    disk.set_full(true);
+    within(bob.channel("a").publish("late").await.unwrap().committed()).await.unwrap();
+    bob.leave().await;
+    tokio::time::sleep(Duration::from_mins(20)).await;
+    disk.set_full(false);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    ann.leave().await;
+
+    let ann = member("ann").store_with(StoreOptions::on_disk(disk)).await.unwrap();
+    let _bob = member("bob").resolver(at(&ann)).await.unwrap();
+    let mut history = ann.channel("a").subscribe().history(History::Last(9)).await.unwrap();
+    let first = within(history.next()).await;
+    assert!(matches!(&first, Some(Incoming::Message(message)) if message.text() == "late"), "{first:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
