@@ -45,8 +45,11 @@ impl PullPlan {
     /// Starts the next fetch of missed messages from a member's memory, or returns `None` if none is due.
     /// Only one such fetch runs at a time, because neighbors retain mostly the same messages.
     pub(super) fn start_sweep(&mut self, now: Instant, neighbors: &[NodeId]) -> Option<Pull> {
+        if self.running.iter().any(|pull| matches!(pull, Pull::Sweep(_))) {
+            return None;
+        }
         let until = *self.sweep_until.get_or_insert(now + SWEEP_FOR);
-        if now >= until || self.running.iter().any(|pull| matches!(pull, Pull::Sweep(_))) {
+        if now >= until {
             return None;
         }
         let attempts = |member: &Option<NodeId>| self.attempts.get(member).copied().unwrap_or(0);
@@ -104,6 +107,7 @@ mod tests {
         let (mut plan, now) = (PullPlan::default(), Instant::now());
         let pull = plan.start_sweep(now, &[]).unwrap();
         plan.on_missed();
+        assert_eq!(plan.start_sweep(now, &[]), None, "the first fetch is still running");
         plan.on_completed(pull);
         assert_eq!(plan.start_sweep(now + SWEEP_FOR, &[]), Some(pull));
         plan.on_completed(pull);
