@@ -58,7 +58,7 @@ int64_t pc_next(int64_t node, int32_t timeout_ms);
 int64_t pc_release(int64_t node, int64_t call);
 
 /* Releases all calls, leaves the mesh within 2 s, and waits until the node's threads have ended.
- * A slow disk or a silent name server can prolong that wait, by a minute at most.
+ * It also waits for the last write to disk, and for up to a minute for a silent name server.
  * Threads that wait for the node get PC_STALE_HANDLE. */
 int64_t pc_close(int64_t node);
 

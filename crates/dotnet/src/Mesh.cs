@@ -62,7 +62,9 @@ public sealed class Mesh : IDisposable
         }
         catch
         {
-            node.Dispose();
+            // Closing waits for a lookup of a host name, which may be why the join has failed.
+            Task closing = Task.Run(node.Dispose, CancellationToken.None);
+            await Task.WhenAny(closing, Task.Delay(TimeSpan.FromSeconds(2), CancellationToken.None)).ConfigureAwait(false);
             throw;
         }
     }
@@ -101,6 +103,7 @@ public sealed class Mesh : IDisposable
     }
 
     /// <summary>Leaves the mesh within 2 s, and logs a warning if messages may be lost.</summary>
+    /// <remarks>It then waits for the node's threads, which a slow disk or a silent name server can delay.</remarks>
     public void Dispose() => node.Dispose();
 
 #if NET

@@ -61,7 +61,7 @@ public sealed class PeerChannelFactory<TChannel> : IDisposable
         return (TChannel)channel.Instance;
     }
 
-    /// <summary>Closes all channels. The last channel of a mesh leaves it, within 2 s.</summary>
+    /// <summary>Closes all channels. The last channel of a mesh leaves it, as <see cref="Mesh.Dispose"/> does.</summary>
     public void Close()
     {
         lock (channels)
