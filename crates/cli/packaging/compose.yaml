@@ -1,12 +1,12 @@
 # Two MQTT brokers that form a cluster, at the ports 1883 and 1884 of this machine. Create their secrets first:
 #
 #   mkdir -m 700 secrets
-#   docker run --rm peerchannel:0.3.0 key passphrase > secrets/mesh-password
+#   docker run --rm peerchannel:0.5.0 key passphrase > secrets/mesh-password
 #   mosquitto_passwd -c secrets/mqtt-users ann
 #   chmod 644 secrets/*    # for the container's user; the folder keeps others out
 
 x-listener: &listener
-  image: peerchannel:0.3.0
+  image: peerchannel:0.5.0
   restart: unless-stopped
   read_only: true
   tmpfs: ["/tmp:mode=1777"]

@@ -44,7 +44,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: mqtt
-          image: peerchannel:0.3.0
+          image: peerchannel:0.5.0
           args:
             - mqtt
             - home
