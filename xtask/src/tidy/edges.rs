@@ -110,6 +110,14 @@ const TABLE: &[Allowed] = &[
     },
     // It uses only the facade, like any application, so every application has what it needs.
     Allowed { package: "peerchannel-content", normal: &["peerchannel"], dev: &[], never: &["quinn"] },
+    Allowed { package: "peerchannel-demo", normal: &["peerchannel"], dev: &[], never: &["quinn"] },
+    Allowed {
+        package: "quickstart",
+        normal: &["peerchannel-demo"],
+        // Only to select their features.
+        dev: &["peerchannel", "peerchannel-resolver-service"],
+        never: &[],
+    },
     Allowed {
         package: "peerchannel-python",
         // The last two only for the feature `dev`, which uses none of their code.
@@ -180,6 +188,7 @@ const TABLE: &[Allowed] = &[
             "peerchannel",
             "peerchannel-content",
             "peerchannel-dashboard",
+            "peerchannel-demo",
             "peerchannel-mqtt",
             "peerchannel-resolver-service",
             "peerchannel-work",

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use peerchannel::{Join, Mesh, NodeId, Role};
 use peerchannel_dashboard::{DemoAction, DemoRequest};
+use peerchannel_demo::member_name;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-use super::{MESH, name};
 use crate::args::{DemoArgs, LIVE_DEMO_NODES_MAX};
 use crate::commands::dashboard;
 use crate::commands::key::random_passphrase;
@@ -56,7 +56,7 @@ pub(super) async fn run(args: &DemoArgs, mut stop: Stop) -> Result<(), Failure> 
 }
 
 fn join(password: &str) -> Join {
-    Mesh::join(MESH).password(password).listen((Ipv4Addr::LOCALHOST, 0).into())
+    Mesh::join("demo").password(password).listen((Ipv4Addr::LOCALHOST, 0).into())
 }
 
 /// The demo's nodes, except for the one that serves the dashboard.
@@ -107,7 +107,8 @@ impl Nodes {
     }
 
     async fn start(&mut self) -> Result<(), Failure> {
-        let join = join(&self.password).name(name(self.started)).resolver(format!("static:{}", self.seed));
+        let join =
+            join(&self.password).name(member_name(self.started)).resolver(format!("static:{}", self.seed));
         let mesh = join.await?;
         let node = mesh.node_id();
         let publishes = self.publishers.len() < PUBLISHERS_MAX && self.publishers.insert(node);

@@ -10,8 +10,8 @@
 /// inside the test suite, so the tests replace this prefix with the built binary.
 const CARGO_RUN: &str = "cargo peerchannel ";
 
-/// Commands that build or test the workspace, which are skipped.
-const NOT_RUN: [&str; 2] = ["cargo xtask test", "cargo install --path crates/cli"];
+/// Commands that build or test the workspace, which are skipped. `crates/quickstart` tests the first.
+const NOT_RUN: [&str; 3] = ["cargo demo", "cargo test", "cargo install --path crates/cli"];
 
 /// The programs that an example may run.
 const PROGRAMS: [&str; 13] = [
@@ -106,7 +106,7 @@ fn lines(text: &str) -> impl Iterator<Item = &str> {
 
 #[test]
 fn commands_and_their_output_are_extracted() {
-    let page = "It prints `no`.\n\nIt prints `one`:\n\n```sh\ncargo xtask test # all\n\
+    let page = "It prints `no`.\n\nIt prints `one`:\n\n```sh\ncargo test # all\n\
         cargo peerchannel demo \\\n--nodes 2\n```\n\n```text\ntwo\n```\n\n```rust,no_run\nfn f() {}\n```";
     let commands = vec!["peerchannel demo --nodes 2".into()];
     let expected = Example { commands, output: vec!["one".into(), "two".into()], terminals: false };

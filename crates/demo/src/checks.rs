@@ -8,30 +8,30 @@ use std::time::Duration;
 use peerchannel::{Incoming, Message, NodeId, Subscription};
 use tokio::sync::{Notify, watch};
 
-use super::payload::{self, Clock, Phase};
+use crate::payload::{self, Clock, Phase};
 
 /// Maximum number of faults that one member reports in detail.
 const FAULTS_MAX: usize = 5;
 
 /// The number of messages that the demo's members are expected to publish.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Workload {
-    pub(super) members: usize,
+pub(crate) struct Workload {
+    pub(crate) members: usize,
     /// Number of messages that each member publishes while the demo measures latency.
-    pub(super) latency: u32,
+    pub(crate) latency: u32,
     /// Number of messages that each member publishes while the demo measures throughput under load.
-    pub(super) load: u32,
+    pub(crate) load: u32,
 }
 
 impl Workload {
     /// Returns the number of messages that each member publishes.
-    pub(super) fn per_member(&self) -> u64 {
+    pub(crate) fn per_member(&self) -> u64 {
         u64::from(self.latency) + u64::from(self.load)
     }
 
     /// Returns the number of deliveries expected in the given phase of the demo. Every message is delivered
     /// to every member except its publisher.
-    pub(super) fn deliveries(&self, phase: Phase) -> u64 {
+    pub(crate) fn deliveries(&self, phase: Phase) -> u64 {
         let members = self.members as u64;
         let messages = match phase {
             Phase::Latency => self.latency,
@@ -44,7 +44,7 @@ impl Workload {
 /// Shared counters of the deliveries that the demo's members have verified, one for each phase (latency and
 /// load).
 #[derive(Debug, Clone)]
-pub(super) struct DeliveryCounts {
+pub(crate) struct DeliveryCounts {
     counts: Arc<[AtomicU64; 2]>,
     changed: Arc<Notify>,
     stop: watch::Sender<bool>,
@@ -57,12 +57,12 @@ impl Default for DeliveryCounts {
 }
 
 impl DeliveryCounts {
-    pub(super) fn received(&self, phase: Phase) -> u64 {
+    pub(crate) fn received(&self, phase: Phase) -> u64 {
         self.count(phase).load(Ordering::Acquire)
     }
 
     /// Waits until `count` deliveries of `phase` are verified. Supports one waiter at a time.
-    pub(super) async fn reached(&self, phase: Phase, count: u64) {
+    pub(crate) async fn reached(&self, phase: Phase, count: u64) {
         while self.received(phase) < count {
             self.changed.notified().await;
         }
@@ -71,7 +71,7 @@ impl DeliveryCounts {
     }
 
     /// Stops the demo's receiver tasks, each of which then returns its verification result.
-    pub(super) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.stop.send_replace(true);
     }
 
@@ -91,17 +91,17 @@ impl DeliveryCounts {
 
 /// One member's verification result.
 #[derive(Debug, Default)]
-pub(super) struct Verdict {
+pub(crate) struct Verdict {
     /// Messages received.
-    pub(super) received: u64,
+    pub(crate) received: u64,
     /// The time from publish to delivery of each message received in the demo's latency phase.
-    pub(super) latencies: Vec<Duration>,
+    pub(crate) latencies: Vec<Duration>,
     /// Descriptions of violated guarantees; empty on success.
-    pub(super) faults: Vec<String>,
+    pub(crate) faults: Vec<String>,
 }
 
 /// Receives and verifies the messages of one member.
-pub(super) struct Receiver {
+pub(crate) struct Receiver {
     index: usize,
     subscription: Subscription,
     workload: Workload,
@@ -113,7 +113,7 @@ pub(super) struct Receiver {
 }
 
 impl Receiver {
-    pub(super) fn new(
+    pub(crate) fn new(
         index: usize,
         subscription: Subscription,
         workload: Workload,
@@ -126,7 +126,7 @@ impl Receiver {
     }
 
     /// Receives messages until the demo stops it, and returns the verdict.
-    pub(super) async fn run(mut self) -> Verdict {
+    pub(crate) async fn run(mut self) -> Verdict {
         let mut stop = self.progress.stop.subscribe();
         loop {
             tokio::select! {

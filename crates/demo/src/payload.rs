@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 /// The clock for the timestamps in demo payloads. All demo nodes run in one process, so they can share it.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Clock(Instant);
+pub(crate) struct Clock(Instant);
 
 impl Clock {
-    pub(super) fn start() -> Self {
+    pub(crate) fn start() -> Self {
         Self(Instant::now())
     }
 
@@ -16,36 +16,36 @@ impl Clock {
     }
 
     /// Returns the time elapsed since the timestamp `nanos`.
-    pub(super) fn since(self, nanos: u64) -> Duration {
+    pub(crate) fn since(self, nanos: u64) -> Duration {
         Duration::from_nanos(self.nanos().saturating_sub(nanos))
     }
 }
 
 /// The demo phase that a message belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(crate) enum Phase {
     Latency,
     Load,
 }
 
 /// The header of a payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Stamp {
-    pub(super) phase: Phase,
+pub(crate) struct Stamp {
+    pub(crate) phase: Phase,
     /// Index of the publishing member.
-    pub(super) author: u32,
+    pub(crate) author: u32,
     /// Zero-based index of the message among those that its publisher sent in the same demo phase (latency or
     /// load).
-    pub(super) number: u32,
+    pub(crate) number: u32,
     /// Publish time on the demo's clock, in nanoseconds.
-    pub(super) nanos: u64,
+    pub(crate) nanos: u64,
 }
 
 const STAMP_BYTES: usize = 1 + 4 + 4 + 8;
 
 /// Builds a demo payload of `size` bytes: a header followed by filler bytes. The filler is derived from the
 /// header, so that the receiver can check every byte.
-pub(super) fn encode(phase: Phase, author: usize, number: u32, clock: Clock, size: usize) -> Vec<u8> {
+pub(crate) fn encode(phase: Phase, author: usize, number: u32, clock: Clock, size: usize) -> Vec<u8> {
     let author = u32::try_from(author).unwrap_or(u32::MAX);
     let mut payload = Vec::with_capacity(size.max(STAMP_BYTES));
     payload.push(phase as u8);
@@ -57,7 +57,7 @@ pub(super) fn encode(phase: Phase, author: usize, number: u32, clock: Clock, siz
 }
 
 /// Parses a payload's header. Returns `None` if the payload is corrupt.
-pub(super) fn decode(payload: &[u8]) -> Option<Stamp> {
+pub(crate) fn decode(payload: &[u8]) -> Option<Stamp> {
     let (stamp, rest) = payload.split_at_checked(STAMP_BYTES)?;
     let phase = match stamp.first()? {
         0 => Phase::Latency,

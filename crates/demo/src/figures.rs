@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use peerchannel::MeshStats;
 
-use super::checks::{Verdict, Workload};
-use super::payload::Phase;
+use crate::checks::{Verdict, Workload};
+use crate::payload::Phase;
 
 /// The statistics printed at the end of the demo.
 #[derive(Debug)]
-pub(super) struct Figures {
+pub(crate) struct Figures {
     members: usize,
     published: u64,
     delivered: u64,
@@ -27,7 +27,7 @@ pub(super) struct Figures {
 
 impl Figures {
     #[allow(clippy::cast_precision_loss)] // Display only: three significant digits suffice.
-    pub(super) fn new(
+    pub(crate) fn new(
         workload: &Workload,
         verdicts: &[Verdict],
         stats: &[MeshStats],
@@ -116,7 +116,7 @@ fn rounded(number: f64) -> u64 {
 }
 
 /// Formats a duration in milliseconds, or in seconds from one second up.
-pub(super) fn millis(time: Duration) -> String {
+pub(crate) fn millis(time: Duration) -> String {
     let ms = time.as_secs_f64() * 1000.0;
     if ms < 10.0 {
         format!("{ms:.1} ms")
@@ -128,7 +128,7 @@ pub(super) fn millis(time: Duration) -> String {
 }
 
 /// Formats a number with thousands separators: `28,000`.
-pub(super) fn grouped(number: u64) -> String {
+pub(crate) fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
     for (index, digit) in digits.chars().enumerate() {
