@@ -22,14 +22,17 @@ const RIVALS: [&str; 2] = ["eclipse-zenoh==1.10.*", "nats-py==2.17.*"];
 /// Maturin options that make the wheel reuse the crates compiled for the tests. They repeat the settings of
 /// the `test` profile. Maturin cannot use that profile directly, because `cargo rustc` would then build a
 /// test harness.
-const TEST_BUILD: [&str; 8] = [
+const TEST_BUILD: [&str; 11] = [
     "--compression-method=stored",
     "--profile=dev",
     "--features=dev",
-    "--config=profile.dev.package.peerchannel-mesh.opt-level=2",
+    "--config=profile.dev.package.peerchannel-mesh.opt-level=1",
+    "--config=profile.dev.package.peerchannel-mesh.codegen-units=1",
     "--config=profile.dev.package.peerchannel-wire.opt-level=1",
+    "--config=profile.dev.package.peerchannel-wire.codegen-units=1",
     "--config=profile.dev.package.byteview.opt-level=1",
     "--config=profile.dev.package.lsm-tree.opt-level=1",
+    "--config=profile.dev.package.lsm-tree.codegen-units=1",
     "--config=profile.dev.package.xxhash-rust.opt-level=1",
 ];
 
