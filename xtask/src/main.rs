@@ -13,6 +13,7 @@ mod ci;
 mod codegen;
 mod compat;
 mod cross;
+mod default_members;
 mod dist;
 mod fuzz;
 mod js;
@@ -35,13 +36,14 @@ use std::process::ExitCode;
 const USAGE: &str = "\
 usage: cargo xtask COMMAND
 
-  test [--full] [--timings] [--no-nextest] [FILTER...]
+  test [--full] [--rest] [--timings] [--no-nextest] [FILTER...]
                                  build and run the tests, examples and doc tests of the workspace
                                  (with --full, also the large simulations and soak tests),
                                  with cargo-nextest if it is installed (unless --no-nextest);
                                  without a filter, also the tests of the other languages;
                                  ends with what was skipped and why. --timings adds a table of
-                                 stated against measured times and fails where one is exceeded
+                                 stated against measured times and fails where one is exceeded.
+                                 --rest leaves out what plain `cargo test` runs, and needs nextest
   lint                           formatting, tidy, book, codegen --check, clippy, and the linters and
                                  type checkers of Python and JavaScript
   ci                             what every change must pass: lint, test, and compat api with the

@@ -1,18 +1,47 @@
 //! Helpers that run tests with cargo-nextest and parse its results.
 
+use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
+use crate::default_members::DefaultMembers;
 use crate::process::{cargo, shown};
 
 /// The result of `cargo nextest list`.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Listing {
     pub(crate) binaries: usize,
-    /// The `#[ignore]` tests that match the filters. They are taken from the listing because
-    /// `cargo nextest run` does not report them.
-    pub(crate) ignored: Vec<String>,
+    tests: Vec<Listed>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct Listed {
+    package: String,
+    binary_id: String,
+    name: String,
+    is_ignored: bool,
+}
+
+impl Listing {
+    /// Returns a filterset that selects every test that plain `cargo test` does not run.
+    pub(crate) fn filterset_of_rest(&self, defaults: &DefaultMembers) -> String {
+        let mut terms = BTreeSet::from(["none()".to_owned()]);
+        for Listed { package, binary_id, name, is_ignored } in &self.tests {
+            if !defaults.has_package(package) {
+                terms.insert(format!("package(={package})"));
+            } else if *is_ignored {
+                terms.insert(format!("(binary_id(={binary_id}) & test(={name}))"));
+            }
+        }
+        Vec::from_iter(terms).join(" | ")
+    }
+
+    /// Returns the names of the tests that plain `cargo test` runs.
+    pub(crate) fn default_tests(&self, defaults: &DefaultMembers) -> impl Iterator<Item = &str> {
+        let runs = |test: &&Listed| defaults.has_package(&test.package) && !test.is_ignored;
+        self.tests.iter().filter(runs).map(|test| test.name.as_str())
+    }
 }
 
 /// A finished test.
@@ -28,7 +57,7 @@ pub(crate) fn is_installed() -> bool {
 }
 
 /// Builds the selected targets and lists their tests.
-pub(crate) fn list(targets: &[&str], filters: &[&str]) -> Result<Listing, String> {
+pub(crate) fn list(targets: &[&str]) -> Result<Listing, String> {
     let mut command = cargo(&["nextest", "list", "--message-format", "json"]);
     let name = shown(command.args(targets));
     eprintln!("$ {name}");
@@ -37,20 +66,23 @@ pub(crate) fn list(targets: &[&str], filters: &[&str]) -> Result<Listing, String
         return Err(format!("`{name}` ended with {}", output.status));
     }
     let list = serde_json::from_slice(&output.stdout).map_err(|e| format!("`{name}`: {e}"))?;
-    parse_listing(&list, filters).ok_or(format!("`{name}` printed an unknown format"))
+    parse_listing(&list).ok_or(format!("`{name}` printed an unknown format"))
 }
 
-fn parse_listing(list: &Value, filters: &[&str]) -> Option<Listing> {
+fn parse_listing(list: &Value) -> Option<Listing> {
     let suites = list["rust-suites"].as_object()?;
-    let ignored = suites
-        .values()
-        .filter_map(|suite| suite["testcases"].as_object())
-        .flatten()
-        .filter(|(_, case)| case["ignored"] == true)
-        .map(|(name, _)| name.clone())
-        .filter(|name| filters.is_empty() || filters.iter().any(|filter| name.contains(filter)))
-        .collect();
-    Some(Listing { binaries: suites.len(), ignored })
+    let mut tests = Vec::new();
+    for (binary_id, suite) in suites {
+        for (name, case) in suite["testcases"].as_object()? {
+            tests.push(Listed {
+                package: suite["package-name"].as_str()?.to_owned(),
+                binary_id: binary_id.clone(),
+                name: name.clone(),
+                is_ignored: case["ignored"] == true,
+            });
+        }
+    }
+    Some(Listing { binaries: suites.len(), tests })
 }
 
 /// Builds the command whose output [`parse_status`] reads. Its options override the user's nextest settings.
@@ -95,11 +127,18 @@ mod tests {
     }
 
     #[test]
-    fn listing_includes_ignored_tests_that_match_the_filter() {
-        let cases = json!({ "a": { "ignored": true }, "b": { "ignored": true }, "c": { "ignored": false } });
-        let list = json!({ "rust-suites": { "one": { "testcases": cases }, "two": { "testcases": {} } } });
-        assert_eq!(parse_listing(&list, &[]).unwrap().ignored, ["a", "b"]);
-        assert_eq!(parse_listing(&list, &["b"]), Some(Listing { binaries: 2, ignored: vec!["b".into()] }));
-        assert_eq!(parse_listing(&json!({}), &[]), None);
+    fn rest_has_the_ignored_tests_of_default_members_and_all_tests_of_other_packages() {
+        let cases = json!({ "slow": { "ignored": true }, "quick": { "ignored": false } });
+        let suite = |package| json!({ "package-name": package, "testcases": cases });
+        let list = json!({ "rust-suites": { "a::one": suite("a"), "b::two": suite("b") } });
+        let listing = parse_listing(&list).unwrap();
+        let defaults = DefaultMembers::example();
+        assert_eq!(listing.binaries, 2);
+        assert_eq!(Vec::from_iter(listing.default_tests(&defaults)), ["quick"]);
+        assert_eq!(
+            listing.filterset_of_rest(&defaults),
+            "(binary_id(=a::one) & test(=slow)) | none() | package(=b)"
+        );
+        assert_eq!(parse_listing(&json!({})), None);
     }
 }

@@ -1,6 +1,7 @@
 //! The `test` command, which builds and runs every test, example and doc test of the workspace.
 //!
-//! The large simulations and soak tests are in modules named `full`, and run only with `--full`.
+//! It includes the tests that plain `cargo test` ignores, and with `--rest` it leaves out those which that command
+//! runs. The large simulations and soak tests are in modules named `full`, and run only with `--full`.
 //!
 //! A run without a filter includes the tests of the Python and NuGet packages, the C example, the dashboard's page
 //! and the embedded build of the npm package, or lists them as skipped if their tools are missing. The doc tests
@@ -26,6 +27,7 @@ use std::process::Command;
 use std::time::SystemTime;
 
 pub(crate) use self::background::Background;
+use crate::default_members::DefaultMembers;
 use crate::process::{self, cargo, debug_command, is_runnable, shown, target_dir};
 use crate::{bindings, nextest, npm, python, tidy};
 
@@ -35,6 +37,11 @@ const TARGETS: &[&str] = &["--workspace", "--locked", "--tests", "--examples"];
 
 /// The substring that marks the name of a test that runs only with `--full`.
 const FULL_ONLY: &str = "::full::";
+
+/// The module of the tests that need a released binary, which `cargo xtask compat mesh` runs.
+const MIXED_VERSIONS: &str = "compat::mixed::";
+
+const OPTIONS: [&str; 4] = ["--full", "--rest", "--timings", "--no-nextest"];
 
 /// A test suite outside cargo: its name, the `xtask` command that runs it, and a check for missing
 /// prerequisites.
@@ -89,14 +96,16 @@ fn report_file() -> Result<PathBuf, String> {
 
 pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     let (options, filters): (Vec<&str>, Vec<&str>) = args.iter().partition(|arg| arg.starts_with('-'));
-    if let Some(unknown) =
-        options.iter().find(|option| !["--full", "--timings", "--no-nextest"].contains(option))
-    {
-        return Err(format!(
-            "test: unknown option {unknown}: use --full, --timings, --no-nextest or test names"
-        ));
+    if let Some(unknown) = options.iter().find(|option| !OPTIONS.contains(option)) {
+        return Err(format!("test: unknown option {unknown}: use {} or test names", OPTIONS.join(", ")));
     }
     let (timings, full) = (options.contains(&"--timings"), options.contains(&"--full"));
+    let rest = options.contains(&"--rest");
+    let uses_nextest = !options.contains(&"--no-nextest") && nextest::is_installed();
+    if rest && !uses_nextest {
+        return Err("test: --rest needs cargo-nextest: run `cargo install --locked cargo-nextest`".into());
+    }
+    let defaults = DefaultMembers::new(&process::metadata()?);
     c_compiler()?;
     let folder = target_dir()?.join("xtask");
     let notes = Notes::fresh(&folder)?;
@@ -113,21 +122,31 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
         command
     };
     // Both branches build everything, including the command that the other suites run.
-    let (command, runner) = if !options.contains(&"--no-nextest") && nextest::is_installed() {
-        totals.add_listing(&nextest::list(TARGETS, &filters)?);
+    let (command, runner) = if uses_nextest {
+        let listing = nextest::list(TARGETS)?;
+        if let Some(name) = listing.default_tests(&defaults).find(|name| name.contains(FULL_ONLY)) {
+            return Err(format!("test: plain `cargo test` would run the large test {name}: add #[ignore]"));
+        }
+        totals.binaries = listing.binaries;
         let mut command = nextest::run_command(TARGETS);
+        if rest {
+            command.arg("--filterset").arg(listing.filterset_of_rest(&defaults));
+        }
         command.arg(format!("--test-threads={}", threads()));
         (command, Runner::Nextest)
     } else {
         process::run(cargo(&["test", "--no-run"]).args(TARGETS))?;
         (cargo_test(TARGETS), Runner::Cargo)
     };
-    let doc_tests = selecting(cargo_test(&["--workspace", "--locked", "--doc"]));
-    let doc_tests = Background::start(doc_tests, &folder.join("doc.log"))?;
+    let mut command = selecting(command);
+    command.args(["--include-ignored", "--skip", MIXED_VERSIONS]);
+    let mut doc_tests = cargo_test(&["--locked", "--doc"]);
+    doc_tests.args(if rest { defaults.select_others() } else { vec!["--workspace".to_owned()] });
+    let doc_tests = Background::start(selecting(doc_tests), &folder.join("doc.log"))?;
     let start = |suites| start_suites(if filters.is_empty() { suites } else { &[] }, &folder, &notes.skips);
     let (mut others, mut unavailable) = start(&PARALLEL_SUITES)?;
 
-    let mut outcome = run_and_count(selecting(command), runner, &mut totals);
+    let mut outcome = run_and_count(command, runner, &mut totals);
     let (last, missing) = start(&LAST_SUITE)?;
     others.extend(last);
     unavailable += &missing;
@@ -144,7 +163,8 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
 
     let Totals { binaries, passed, failed, ignored, names_of_failed, panics, outcomes } = totals;
     let skips = read(&notes.skips) + &unavailable;
-    if full && filters.is_empty() {
+    let ran_everything = full && !rest && filters.is_empty();
+    if ran_everything {
         save_report(began, &with_skips(&outcomes, &skips))?;
     }
     println!("\ntests: {passed} passed, {failed} failed, {ignored} ignored in {binaries} binaries");
@@ -167,10 +187,11 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     if passed + failed == 0 {
         outcome = outcome.and(Err(format!("test: no test matches {filters:?}")));
     }
+    println!("not run: meshes of old and new binaries, which need `cargo xtask compat mesh`");
     if !full {
         println!("not run: the large simulations and soak tests, which need --full");
     }
-    if outcome.is_ok() && full && filters.is_empty() { tidy::run_named_tests() } else { outcome }
+    if outcome.is_ok() && ran_everything { tidy::run_named_tests() } else { outcome }
 }
 
 /// Starts the test suites that this machine can run. Returns the running suites, and a line `name: reason`
@@ -272,7 +293,8 @@ enum Runner {
 
 /// Runs a test command, copies its report to stdout and counts the results.
 fn run_and_count(mut command: Command, runner: Runner, totals: &mut Totals) -> Result<(), String> {
-    let name = shown(&command);
+    // The filterset of `--rest` names hundreds of tests.
+    let name = format!("{:.300}", shown(&command));
     eprintln!("$ {name}");
     let failed = |error: io::Error| format!("`{name}`: {error}");
     let (report, writer) = io::pipe().map_err(failed)?;
@@ -312,14 +334,6 @@ impl Totals {
     fn add_panic(&mut self, previous: &str, line: &str) {
         if let Some((_, location)) = previous.split_once(" panicked at ") {
             self.panics.push(format!("{location} {:.300}", line.trim()));
-        }
-    }
-
-    fn add_listing(&mut self, listing: &nextest::Listing) {
-        self.binaries += listing.binaries;
-        for name in &listing.ignored {
-            self.ignored += 1;
-            self.note(name, "ignored");
         }
     }
 
@@ -446,17 +460,16 @@ mod tests {
     #[test]
     fn nextest_results_are_counted_like_cargo_results() {
         let mut totals = Totals::default();
-        totals.add_listing(&nextest::Listing { binaries: 2, ignored: vec!["slow".into()] });
         totals.add_nextest("        PASS [   0.004s] (1/2) a a_name");
         totals.add_nextest("        FAIL [   0.004s] (2/2) a::tests another::name");
         totals.add_nextest("    test result: FAILED. 0 passed; 1 failed; 0 ignored; 0 measured");
         let names_of_failed = vec!["another::name".to_owned()];
-        let outcomes = "ignored slow\nok a_name\nFAILED name\n".to_owned();
+        let outcomes = "ok a_name\nFAILED name\n".to_owned();
         let expected = Totals {
-            binaries: 2,
+            binaries: 0,
             passed: 1,
             failed: 1,
-            ignored: 1,
+            ignored: 0,
             names_of_failed,
             outcomes,
             panics: Vec::new(),

@@ -8,6 +8,7 @@ mod cycles;
 mod edges;
 mod features;
 mod layers;
+mod libraries;
 mod links;
 mod named_tests;
 mod open_fields;
@@ -22,6 +23,7 @@ use std::path::{Path, PathBuf};
 
 use named_tests::Tests;
 
+use crate::default_members::DefaultMembers;
 use crate::{process, root, test};
 
 /// One violation of a rule.
@@ -55,8 +57,11 @@ pub(crate) struct Source {
 
 pub(crate) fn run() -> Result<(), String> {
     let files = read_all(&root())?;
-    let mut findings = edges::check(&process::metadata()?);
-    findings.extend(features::check(&files)?);
+    let metadata = process::metadata()?;
+    let defaults = DefaultMembers::new(&metadata);
+    let mut findings = edges::check(&metadata);
+    findings.extend(libraries::check(&metadata, &defaults));
+    findings.extend(features::check(&files, &defaults)?);
     findings.extend(layers::check(&files));
     findings.extend(cycles::check(&files));
     findings.extend(open_fields::check(&files));
@@ -72,24 +77,25 @@ pub(crate) fn run() -> Result<(), String> {
     if let (Some(readme), Some(example)) = (find("README.md"), find("crates/peerchannel/examples/chat.rs")) {
         findings.extend(program::check(readme, example));
     }
-    findings.extend(named_tests(&files)?);
+    findings.extend(named_tests(&files, &defaults)?);
     report(&findings, files.len())
 }
 
 /// Checks only the tests cited in the docs. Called after a full test run.
 pub(crate) fn run_named_tests() -> Result<(), String> {
     let files = read_all(&root())?;
-    report(&named_tests(&files)?, files.len())
+    let defaults = DefaultMembers::new(&process::metadata()?);
+    report(&named_tests(&files, &defaults)?, files.len())
 }
 
 /// Checks that the tests cited in the docs exist and passed in the last full run.
-fn named_tests(files: &[Source]) -> Result<Vec<Finding>, String> {
+fn named_tests(files: &[Source], defaults: &DefaultMembers) -> Result<Vec<Finding>, String> {
     let last = test::last_report()?;
     let is_newer = |name: &str| {
         let changed = fs::metadata(root().join(name)).and_then(|file| file.modified());
         last.as_ref().is_none_or(|last| changed.map_or(true, |changed| changed > last.began))
     };
-    let tests = Tests::new(files, last.as_ref().map(|last| last.outcomes.as_str()), &is_newer);
+    let tests = Tests::new(files, defaults, last.as_ref().map(|last| last.outcomes.as_str()), &is_newer);
     let find = |name: &str| files.iter().find(|file| file.name == name);
     let mut findings = Vec::new();
     for guarantees in

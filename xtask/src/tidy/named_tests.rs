@@ -1,9 +1,10 @@
-//! The `tidy` rule that a test cited in the docs must exist, must not be ignored, and must have passed in the
-//! last full run.
+//! The `tidy` rule that a test cited in the docs must exist, must be one that `cargo xtask test --full` runs,
+//! and must have passed in the last such run.
 
 use std::collections::BTreeMap;
 
 use super::Source;
+use crate::default_members::DefaultMembers;
 
 /// The workspace's tests by name, with their last outcomes.
 pub(crate) struct Tests(BTreeMap<String, Test>);
@@ -11,8 +12,17 @@ pub(crate) struct Tests(BTreeMap<String, Test>);
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Test {
     file: String,
-    ignored: bool,
+    runner: Runner,
     last: Last,
+}
+
+/// The quickest command that runs a test.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Runner {
+    CargoTest,
+    Xtask,
+    /// The test is ignored by both.
+    Neither,
 }
 
 /// A test's outcome in the report of the last full run.
@@ -30,7 +40,12 @@ enum Last {
 impl Tests {
     /// Collects the tests declared in `files`. `report` has a line `outcome name` for each test that ran. The
     /// report is ignored for a file if `is_newer` returns true for that file.
-    pub(crate) fn new(files: &[Source], report: Option<&str>, is_newer: &dyn Fn(&str) -> bool) -> Self {
+    pub(crate) fn new(
+        files: &[Source],
+        defaults: &DefaultMembers,
+        report: Option<&str>,
+        is_newer: &dyn Fn(&str) -> bool,
+    ) -> Self {
         let outcomes: Option<BTreeMap<&str, &str>> =
             report.map(|text| text.lines().filter_map(|l| l.split_once(' ')).map(|(o, n)| (n, o)).collect());
         let mut tests = BTreeMap::new();
@@ -44,7 +59,12 @@ impl Tests {
                     Some(Some(&"skipped")) => Last::Skipped,
                     Some(Some(outcome)) => Last::Ended((*outcome).to_owned()),
                 };
-                tests.insert(name.to_owned(), Test { file: file.name.clone(), ignored, last });
+                let runner = match (defaults.has_file(&file.name), ignored) {
+                    (true, false) => Runner::CargoTest,
+                    (true, true) | (false, false) => Runner::Xtask,
+                    (false, true) => Runner::Neither,
+                };
+                tests.insert(name.to_owned(), Test { file: file.name.clone(), runner, last });
             }
         }
         Self(tests)
@@ -54,13 +74,18 @@ impl Tests {
     pub(crate) fn fault(&self, name: &str) -> Option<String> {
         let Some(test) = self.0.get(name) else { return Some(format!("there is no test `{name}`")) };
         match &test.last {
-            _ if test.ignored => Some(format!("`{name}` is ignored")),
+            _ if test.runner == Runner::Neither => Some(format!("`{name}` is ignored")),
             Last::Missing => Some(format!("`{name}` did not run with the others: is its crate a member?")),
             Last::Ended(outcome) if outcome != "ok" => {
                 Some(format!("`{name}` ended with {outcome} in the last run"))
             }
             Last::Unknown | Last::Skipped | Last::Ended(_) => None,
         }
+    }
+
+    /// Returns whether plain `cargo test` runs a test.
+    pub(crate) fn is_default(&self, name: &str) -> bool {
+        self.0.get(name).is_some_and(|test| test.runner == Runner::CargoTest)
     }
 
     /// Returns whether a test was skipped in the last run because this machine lacks a prerequisite.
@@ -98,7 +123,12 @@ fn declared(text: &str) -> Vec<(&str, bool)> {
 /// Collects the tests of a single file, for the unit tests of other rules.
 #[cfg(test)]
 pub(super) fn of(name: &str, text: &str, report: Option<&str>) -> Tests {
-    Tests::new(&[Source { name: name.into(), text: text.into() }], report, &|_| false)
+    Tests::new(
+        &[Source { name: name.into(), text: text.into() }],
+        &DefaultMembers::example(),
+        report,
+        &|_| false,
+    )
 }
 
 #[cfg(test)]
@@ -114,7 +144,11 @@ mod tests {
         assert_eq!(tests.fault("it_works"), None);
         assert_eq!(tests.fault("last"), None);
         assert_eq!(tests.fault("no_test").unwrap(), "there is no test `no_test`");
-        assert_eq!(tests.fault("it_waits").unwrap(), "`it_waits` is ignored");
+        assert_eq!(tests.fault("it_waits"), None, "xtask runs the ignored tests of default members");
+        assert!(tests.is_default("it_works") && !tests.is_default("it_waits"));
+        let others = of("crates/b/tests/b.rs", FILE, None);
+        assert_eq!(others.fault("it_waits").unwrap(), "`it_waits` is ignored");
+        assert!(!others.is_default("it_works"));
         assert!(
             tests.is_integration_test("last")
                 && !of("crates/a/src/a.rs", FILE, None).is_integration_test("last")
@@ -130,7 +164,7 @@ mod tests {
         assert!(of("tests/a.rs", FILE, Some("FAILED last")).fault("last").unwrap().contains("FAILED"));
         let files = [Source { name: "tests/a.rs".into(), text: FILE.into() }];
         assert_eq!(
-            Tests::new(&files, report, &|_| true).fault("last"),
+            Tests::new(&files, &DefaultMembers::example(), report, &|_| true).fault("last"),
             None,
             "it is younger than the report"
         );

@@ -1,5 +1,5 @@
 //! The `tidy` rule that every guarantee in the docs cites a test that would fail if the guarantee were
-//! broken.
+//! broken, and that plain `cargo test` runs one of the cited tests.
 
 use super::named_tests::Tests;
 use super::{Finding, Source};
@@ -15,6 +15,8 @@ pub(crate) fn check(guarantees: &Source, tests: &Tests) -> Vec<Finding> {
         let mut advice: Vec<String> = names.iter().filter_map(|name| tests.fault(name)).collect();
         if names.is_empty() {
             advice.push("name a test that would fail if this were broken".into());
+        } else if advice.is_empty() && !names.iter().any(|name| tests.is_default(name)) {
+            advice.push("name a test that plain `cargo test` runs: in a library, and not ignored".into());
         }
         findings.extend(advice.into_iter().map(|advice| Finding {
             file: guarantees.name.clone(),
@@ -35,10 +37,19 @@ mod tests {
     use super::*;
     use crate::tidy::named_tests::of;
 
+    const TESTS: &str = "#[test]\nfn it_comes_once_and_in_order() {}\n\
+        #[test]\n#[ignore = \"slow\"]\nfn it_holds_for_a_year() {}\n";
+
     fn findings(row: &str) -> Vec<String> {
-        let tests = of("crates/a/tests/a.rs", "#[test]\nfn it_comes_once_and_in_order() {}\n", None);
+        let tests = of("crates/a/tests/a.rs", TESTS, None);
         let found = check(&Source { name: "docs/reference/guarantees.md".into(), text: row.into() }, &tests);
         found.into_iter().map(|finding| finding.advice).collect()
+    }
+
+    #[test]
+    fn guarantee_must_cite_a_test_that_cargo_test_runs() {
+        assert!(findings("| **Order** | `it_holds_for_a_year` |")[0].contains("plain `cargo test`"));
+        assert!(findings("| **Order** | `it_holds_for_a_year`, `it_comes_once_and_in_order` |").is_empty());
     }
 
     #[test]

@@ -68,6 +68,7 @@ fn retention_accounts_for_the_memory_it_uses() {
     if std::env::var_os(IN_CHILD).is_none() {
         let mut command = std::process::Command::new(std::env::current_exe().unwrap());
         command.args(["--exact", "memory::retention_accounts_for_the_memory_it_uses"]).env(IN_CHILD, "1");
+        command.arg("--include-ignored");
         let output = command.output().unwrap();
         let report = String::from_utf8_lossy(&output.stdout);
         return assert!(report.contains("ok. 1 passed"), "{report}");

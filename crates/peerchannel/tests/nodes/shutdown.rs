@@ -69,7 +69,7 @@ fn in_own_process(name: &str) -> bool {
         return true;
     }
     let mut child = Command::new(std::env::current_exe().unwrap());
-    let output = child.args(["--exact", name]).env(CHILD, "1").output().unwrap();
+    let output = child.args(["--exact", "--include-ignored", name]).env(CHILD, "1").output().unwrap();
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     // A name that matches no test also exits with status 0.
     assert!(output.status.success() && stdout.contains(" 1 passed;"), "{stdout}{stderr}");

@@ -83,7 +83,7 @@ impl<F: AsyncFn(u64) -> Verdict> Runs<F> {
     /// Runs one seed in a child process. Returns `None` if the run failed.
     fn spawn(&self, seed: u64) -> Option<Outcome> {
         let mut child = Command::new(std::env::current_exe().unwrap());
-        child.args([&format!("lifecycle::{}", self.test), "--exact", "--nocapture"]);
+        child.args([&format!("lifecycle::{}", self.test), "--exact", "--include-ignored", "--nocapture"]);
         child.env(CHILD, seed.to_string()).env("FAKERANDOM_SEED", weyl_constant(seed).to_string());
         let folder = tempfile::tempdir().unwrap();
         if self.has_calendar {

@@ -62,7 +62,11 @@ fn isolate(test: impl Future<Output = ()>) {
         return skip("needs dnsmasq, and network and mount namespaces");
     }
     let test = std::thread::current().name().unwrap().to_owned();
-    let output = isolated().arg(std::env::current_exe().unwrap()).args(["--exact", &test]).output().unwrap();
+    let output = isolated()
+        .arg(std::env::current_exe().unwrap())
+        .args(["--exact", "--include-ignored", &test])
+        .output()
+        .unwrap();
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success() && out.contains("1 passed"), "{out}{err}");
 }

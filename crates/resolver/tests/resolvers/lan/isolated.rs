@@ -33,7 +33,10 @@ fn is_isolated(test: &str) -> bool {
     if unshared().arg("true").output().is_ok_and(|output| output.status.success()) {
         let mut command = unshared();
         command.arg(std::env::current_exe().unwrap()).env(INSIDE, "1");
-        let output = command.args(["--exact", &format!("lan::isolated::{test}")]).output().unwrap();
+        let output = command
+            .args(["--exact", "--include-ignored", &format!("lan::isolated::{test}")])
+            .output()
+            .unwrap();
         let printed = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success() && printed.contains("1 passed"), "{printed}");
     } else {
