@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::fixtures::{ANN, CY, Fixtures, WRITTEN_MS};
 use super::mqtt_client::{Client, string};
-use super::{any_file_contains, seed, sorted_lines, succeed};
+use super::{acknowledge_all, any_file_contains, fields, json_lines, seed, sorted_lines, succeed};
 use crate::common::{ONLINE, Proc, run};
 
 /// Number of streams that `sensors.cursor` has read. A cursor drops positions only above 256.
@@ -198,21 +198,7 @@ fn finish_jobs(mut consume: Value) -> Vec<Value> {
     consume["until_caught_up"] = json!(true);
     consume["backoff_ms"] = json!(1);
     worker.send(&consume);
-    for finished in 0.. {
-        let next = worker.wait_until("a job or the worker's end", ONLINE, |events| {
-            let events = events.iter().map(|seen| &seen.event);
-            events
-                .filter(|it| it["event"] == "job" || it["event"] == "consumer_stopped")
-                .nth(finished)
-                .cloned()
-        });
-        if next["event"] != "job" {
-            break;
-        }
-        worker.send(&json!({ "cmd": "ack", "job": next["job"] }));
-    }
-    assert_eq!(worker.all("group_loss"), Vec::<Value>::new());
-    let mut jobs = fields(&worker.all("job"), &["payload", "attempt"]);
+    let mut jobs = fields(&acknowledge_all(&mut worker), &["payload", "attempt"]);
     jobs.sort_by_key(Value::to_string);
     jobs
 }
@@ -493,13 +479,4 @@ impl Archive {
     fn subscribe(&self, args: &str) -> String {
         succeed(self.fixtures.join(&format!("subscribe {args} --until-caught-up"), &seed(&self.node)), "")
     }
-}
-
-/// Returns an array of the named fields for each object.
-fn fields(objects: &[Value], names: &[&str]) -> Vec<Value> {
-    objects.iter().map(|object| names.iter().map(|name| object[name].clone()).collect()).collect()
-}
-
-fn json_lines(text: &str) -> Vec<Value> {
-    text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{Build, assert_exits_cleanly};
 use crate::common::{ONLINE, Place, Proc, command_of, eventually, run};
 use crate::compat::mqtt_client::Client;
-use crate::compat::{any_file_contains, seed, succeed};
+use crate::compat::{any_file_contains, seed, succeed, wait_for_job};
 
 both_directions!(
     headers_arrive_and_a_retry_counts_once,
@@ -62,12 +62,6 @@ fn group_shares_jobs_and_changes_its_dispatcher(first: Build, second: Build) {
     let listed = succeed(first.open("groups m --json", &seed(&archive)), "");
     let group = &serde_json::from_str::<Value>(&listed).unwrap()["groups"][0];
     assert_eq!([&group["acknowledged"], &group["backlog"]], [3, 0]);
-}
-
-/// Waits for an attempt at a message, and returns the job's number.
-fn wait_for_job(worker: &Proc, payload: &str, attempt: u32) -> Value {
-    let is_meant = |job: &Value| job["payload"] == payload && job["attempt"] == attempt;
-    worker.wait_from(0, "job", ONLINE, is_meant).event["job"].clone()
 }
 
 fn enrolled_members_share_a_sealed_channel(inviter: Build, invitee: Build) {
