@@ -44,7 +44,7 @@ impl<'a> Options<'a> {
                 }
             }
         }
-        // The first two releases both print 0.1.0, so a binary cannot be asked for its version.
+        // Releases 0.2.0 and 0.4.0 print the version before theirs, so a binary cannot be asked for its version.
         let pins = match version.or(old_binary.map(|_| PINS[0].version)) {
             None => PINS,
             Some("latest") => &PINS[PINS.len() - 1..],
@@ -127,6 +127,6 @@ mod tests {
     fn bad_arguments_are_rejected() {
         assert!(Options::parse(&["semver"]).unwrap_err().contains("semver"));
         assert!(Options::parse(&["--old-binary"]).unwrap_err().contains("needs a file"));
-        assert!(Options::parse(&["--release", "0.1"]).unwrap_err().contains("0.1.0, 0.2.0, 0.3.0"));
+        assert!(Options::parse(&["--release", "0.1"]).unwrap_err().contains("0.1.0, 0.2.0, 0.3.0, 0.4.0"));
     }
 }

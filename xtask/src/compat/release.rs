@@ -12,16 +12,21 @@ pub(super) const PINS: &[Pin] = &[
     Pin {
         version: "0.1.0",
         commit: "586ad7057ced2f1c4bef4d53fb3de68ea329d078",
-        tests_not_applicable: &["::since_0_2::", "::since_0_3::"],
+        tests_not_applicable: &["::since_0_2::", "::since_0_3::", "::since_0_4::"],
     },
     Pin {
         version: "0.2.0",
         commit: "d8cb6d52f72be113bb91fc8ff5a949a319fc4151",
-        tests_not_applicable: &["::before_0_2::", "::since_0_3::"],
+        tests_not_applicable: &["::before_0_2::", "::since_0_3::", "::since_0_4::"],
     },
     Pin {
         version: "0.3.0",
         commit: "6794f943ce044642ffa883ea34943b7436aed61c",
+        tests_not_applicable: &["::before_0_2::", "::before_0_3::", "::since_0_4::"],
+    },
+    Pin {
+        version: "0.4.0",
+        commit: "3e20a5a437a80dc9c6548f1629286039559a8333",
         tests_not_applicable: &["::before_0_2::", "::before_0_3::"],
     },
 ];
@@ -125,6 +130,27 @@ pub(super) fn clean_members(workspace: &Path, target_dir: &Path) -> Result<(), S
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn release_skips_exactly_the_modules_that_name_other_releases() {
+        let mut modules = Vec::new();
+        for entry in fs::read_dir(root().join("crates/cli/tests/compat/mixed")).unwrap() {
+            modules.push(entry.unwrap().path().file_stem().unwrap().to_str().unwrap().to_owned());
+        }
+        let minor = |number: &str| number.parse::<u32>().unwrap();
+        for pin in PINS {
+            let own = minor(pin.version.split('.').nth(1).unwrap());
+            for module in &modules {
+                let applies = match module.split_once("_0_") {
+                    Some(("since", first)) => own >= minor(first),
+                    Some(("before", first)) => own < minor(first),
+                    _ => true,
+                };
+                let is_skipped = pin.tests_not_applicable.contains(&format!("::{module}::").as_str());
+                assert_eq!(is_skipped, !applies, "{module} with {}", pin.version);
+            }
+        }
+    }
 
     #[test]
     fn cache_entry_is_reused_only_if_it_was_written_completely() {

@@ -40,6 +40,7 @@ mod before_0_2;
 mod before_0_3;
 mod since_0_2;
 mod since_0_3;
+mod since_0_4;
 
 both_directions!(
     nodes_exchange_messages,
