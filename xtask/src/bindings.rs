@@ -33,14 +33,7 @@ pub(crate) fn run(language: &str, args: &[&str]) -> Result<(), String> {
     let command = match args {
         ["test", "--command", file] => path::absolute(file).map_err(at(Path::new(file)))?,
         ["test"] => {
-            process::run(&mut cargo(&[
-                "test",
-                "--no-run",
-                "--locked",
-                "--workspace",
-                "--test",
-                "functions",
-            ]))?;
+            build_library()?;
             process::build_command()?
         }
         _ => return Err(format!("{language}: unknown arguments {args:?}: use `test [--command FILE]`")),
@@ -49,6 +42,12 @@ pub(crate) fn run(language: &str, args: &[&str]) -> Result<(), String> {
     let archive = archive_for_host(&target_dir()?.join("debug/deps"), folder.path())?;
     let (script, file) = if is_c { ("c.sh", archive) } else { ("nuget.sh", pack_nuget(folder.path())?) };
     process::run(offline(root().join("xtask/dist").join(script)).arg(file).env("PEERCHANNEL", command))
+}
+
+/// Builds the C library as the tests do, and returns its path.
+pub(crate) fn build_library() -> Result<PathBuf, String> {
+    process::run(&mut cargo(&["test", "--no-run", "--locked", "--workspace", "--test", "functions"]))?;
+    Ok(target_dir()?.join("debug/deps").join(LIBRARY))
 }
 
 /// Runs `cargo xtask bench dotnet ARGS`.
@@ -169,8 +168,9 @@ pub(crate) fn offline(program: impl AsRef<std::ffi::OsStr>) -> Command {
     command
 }
 
-/// Returns a command for a project of `crates/dotnet`, with `folder` as its only feed and the place of its output.
-fn dotnet(verb: &str, project: &str, folder: &Path) -> Command {
+/// Returns a command for a project, with `folder` as its only feed and the place of its output. A relative
+/// `project` is in `crates/dotnet`.
+pub(crate) fn dotnet(verb: &str, project: impl AsRef<Path>, folder: &Path) -> Command {
     let mut dotnet = offline("dotnet");
     dotnet.arg(verb).arg(root().join("crates/dotnet").join(project));
     dotnet.args(["--disable-build-servers", "--verbosity", "quiet", "--source"]).arg(folder);
@@ -191,6 +191,6 @@ fn copy_into(file: &Path, folder: &Path) -> Result<(), String> {
     fs::copy(file, folder.join(file.file_name().unwrap_or_default())).map(drop).map_err(at(file))
 }
 
-fn scratch() -> Result<TempDir, String> {
+pub(crate) fn scratch() -> Result<TempDir, String> {
     tempfile::tempdir().map_err(|error| format!("no temporary folder: {error}"))
 }

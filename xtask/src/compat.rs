@@ -1,9 +1,11 @@
 //! The `compat` command, which checks that the working tree is compatible with each pinned release.
 //!
-//! The `api` check compares the published libraries, the Python package and the npm package. The `mesh` check
-//! runs old and new binaries together.
+//! The `api` check compares the published libraries, the C library, and the Python, npm and NuGet packages. The
+//! `mesh` check runs old and new binaries together.
 
 mod api;
+mod c;
+mod dotnet;
 mod release;
 
 use std::env;
@@ -19,9 +21,13 @@ const CACHE: &str = "PEERCHANNEL_COMPAT_CACHE";
 /// Filters for the tests that run an old binary.
 const MESH_TESTS: [&str; 2] = ["compat::mixed::", "upgrade::"];
 
+/// The languages whose API is checked, as `--language` names them.
+const LANGUAGES: &[&str] = &["rust", "python", "js", "c", "dotnet"];
+
 #[derive(Debug, PartialEq, Eq)]
 struct Options<'a> {
-    api: bool,
+    /// Empty if only meshes are checked.
+    languages: &'static [&'static str],
     mesh: bool,
     pins: &'static [Pin],
     old_binary: Option<&'a str>,
@@ -30,16 +36,26 @@ struct Options<'a> {
 impl<'a> Options<'a> {
     fn parse(args: &[&'a str]) -> Result<Self, String> {
         let (mut api, mut mesh, mut version, mut old_binary) = (false, false, None, None);
+        let mut languages = LANGUAGES;
         let mut args = args.iter().copied();
         while let Some(arg) = args.next() {
             match arg {
                 "api" => api = true,
                 "mesh" => mesh = true,
+                "--language" => {
+                    let name = args.next().unwrap_or_default();
+                    languages = LANGUAGES
+                        .chunks(1)
+                        .find(|language| language[0] == name)
+                        .ok_or_else(|| format!("compat: --language needs one of {}", LANGUAGES.join(", ")))?;
+                    api = true;
+                }
                 "--release" => version = Some(args.next().ok_or("compat: --release needs a version")?),
                 "--old-binary" => old_binary = Some(args.next().ok_or("compat: --old-binary needs a file")?),
                 _ => {
                     return Err(format!(
-                        "compat: unknown argument {arg}: use api, mesh, --release VERSION or --old-binary FILE"
+                        "compat: unknown argument {arg}: use api, mesh, --language NAME, --release VERSION or \
+                         --old-binary FILE"
                     ));
                 }
             }
@@ -52,7 +68,10 @@ impl<'a> Options<'a> {
                 format!("compat: no release {version}: the pinned ones are {}", versions(PINS))
             })?,
         };
-        Ok(Self { api: api || !mesh, mesh: mesh || !api, pins, old_binary })
+        if mesh && !api {
+            languages = &[];
+        }
+        Ok(Self { languages, mesh: mesh || !api, pins, old_binary })
     }
 }
 
@@ -68,27 +87,55 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     };
     let releases: Vec<Release> = options.pins.iter().map(|pin| Release::new(pin, &cache)).collect();
     let mut failures = Vec::new();
-    if options.api {
+    let mut skips = Vec::new();
+    if options.languages.contains(&"rust") {
         failures.extend(api::check(&releases, &scratch.join("rustdoc")).err());
     }
     for release in &releases {
         let mut note = |result: Result<(), String>| {
             failures.extend(result.err().map(|error| format!("{}: {error}", release.version())));
         };
-        if options.api {
-            note(release.source().and_then(|source| python::check_api(&source)));
-            note(release.source().and_then(|source| js::check_api(&source)));
+        for language in options.languages.iter().filter(|language| **language != "rust") {
+            match check_binding(language, release) {
+                Ok(Outcome::Passed) => {}
+                Ok(Outcome::Skipped(reason)) => {
+                    skips.push(format!("{language} of {}: {reason}", release.version()));
+                }
+                Err(error) => note(Err(error)),
+            }
         }
         if options.mesh {
             let binary = old_binary.clone().map_or_else(|| release.binary(&scratch.join("build")), Ok);
             note(binary.and_then(|binary| check_mesh(release, &binary)));
         }
     }
+    for skip in &skips {
+        println!("compat: SKIPPED {skip}");
+    }
     if !failures.is_empty() {
         return Err(format!("compat: {}", failures.join("\n  ")));
     }
-    println!("compat: passed against {}", versions(options.pins));
+    let exception = if skips.is_empty() { "" } else { ", except for what was skipped" };
+    println!("compat: passed against {}{exception}", versions(options.pins));
     Ok(())
+}
+
+/// The result of a check that found no break.
+enum Outcome {
+    Passed,
+    /// This machine cannot run the check, for the given reason.
+    Skipped(String),
+}
+
+/// Checks the API of a language other than Rust. It passes if the release lacks that language.
+fn check_binding(language: &str, release: &Release) -> Result<Outcome, String> {
+    match language {
+        "python" => python::check_api(&release.source()?).map(|()| Outcome::Passed),
+        "js" => js::check_api(&release.source()?).map(|()| Outcome::Passed),
+        "c" => c::check(release),
+        "dotnet" => dotnet::check(release),
+        _ => Err(format!("no check for {language}")),
+    }
 }
 
 fn versions(pins: &[Pin]) -> String {
@@ -115,17 +162,28 @@ mod tests {
 
     #[test]
     fn api_and_mesh_checks_cover_all_releases_by_default() {
-        let options = |api, mesh, pins, old_binary| Ok(Options { api, mesh, pins, old_binary });
-        assert_eq!(Options::parse(&[]), options(true, true, PINS, None));
-        assert_eq!(Options::parse(&["api", "--release", "0.2.0"]), options(true, false, &PINS[1..2], None));
+        let options = |languages, mesh, pins, old_binary| Ok(Options { languages, mesh, pins, old_binary });
+        assert_eq!(Options::parse(&[]), options(LANGUAGES, true, PINS, None));
+        assert_eq!(
+            Options::parse(&["api", "--release", "0.2.0"]),
+            options(LANGUAGES, false, &PINS[1..2], None)
+        );
         assert_eq!(Options::parse(&["--release", "latest"]).unwrap().pins.first(), PINS.last());
-        let first = options(false, true, &PINS[..1], Some("api"));
+        let first = options(&[], true, &PINS[..1], Some("api"));
         assert_eq!(Options::parse(&["--old-binary", "api", "mesh"]), first);
+    }
+
+    #[test]
+    fn language_selects_one_api_check() {
+        let options = Options::parse(&["--language", "c"]).unwrap();
+        assert_eq!(options.languages, ["c"]);
+        assert!(!options.mesh);
     }
 
     #[test]
     fn bad_arguments_are_rejected() {
         assert!(Options::parse(&["semver"]).unwrap_err().contains("semver"));
+        assert!(Options::parse(&["--language", "go"]).unwrap_err().contains("c, dotnet"));
         assert!(Options::parse(&["--old-binary"]).unwrap_err().contains("needs a file"));
         assert!(Options::parse(&["--release", "0.1"]).unwrap_err().contains("0.1.0, 0.2.0, 0.3.0, 0.4.0"));
     }
