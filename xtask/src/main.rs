@@ -29,6 +29,7 @@ mod python;
 mod sim;
 mod test;
 mod tidy;
+mod tree;
 mod web;
 
 use std::process::ExitCode;

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use super::binary::{self, Binary, Product, WINDOWS};
 use super::plan::{Architecture, Artifact, Profile};
 use crate::process::{self, at, cargo};
-use crate::{bindings, package, root};
+use crate::{bindings, package, root, tree};
 
 const CHECKSUMS: &str = "SHA256SUMS";
 
@@ -226,16 +226,13 @@ fn write_manual(program: &Path, folder: &Path) -> Result<(), String> {
 
 /// Lists the crates that the command, the libraries and the packages link on any platform, with their licenses.
 fn dependencies() -> Result<String, String> {
-    let mut tree = cargo(&["tree", "--locked", "--target", "all", "--edges", "normal,no-proc-macro"]);
-    tree.args(["--prefix", "none", "--format", "{p}: {l}"]);
+    let mut tree = tree::command("{p}: {l}");
+    tree.args(["--target", "all", "--edges", "normal,no-proc-macro"]);
     for package in ["peerchannel-cli", "peerchannel-python", "peerchannel-js", "peerchannel-c"] {
         tree.args(["--package", package]);
     }
-    let tree = process::output(&mut tree)?;
-    let is_foreign = |line: &&str| !line.is_empty() && !line.starts_with("peerchannel");
-    let crates: BTreeSet<&str> =
-        tree.lines().filter(is_foreign).map(|line| line.trim_end_matches(" (*)")).collect();
-    Ok(crates.into_iter().flat_map(|line| [line, "\n"]).collect())
+    let foreign = tree::lines(&mut tree)?.into_iter().filter(|line| !line.starts_with("peerchannel"));
+    Ok(foreign.map(|line| line + "\n").collect())
 }
 
 fn remove_folder(folder: &Path) -> Result<(), String> {
