@@ -18,8 +18,10 @@ const test = [process.execPath, "--test", "--test-concurrency=2", ...given, ...f
 
 const setUp = `ip link set lo up && ip address add ${ADDRESS}/24 dev lo`;
 const script = `${setUp} && PEERCHANNEL_TEST_ADDRESS=${ADDRESS} exec "$@"`;
-const unshare = ["unshare", "--map-root-user", "--net", "sh", "-c", script, "sh"];
+const unshare = (...options) => ["unshare", ...options, "--net", "sh", "-c", script, "sh"];
 const run = ([program, ...args], stdio) => spawnSync(program, args, { stdio }).status ?? 1;
 
-const hasNamespaces = run([...unshare, "true"], "ignore") === 0;
-process.exitCode = run(hasNamespaces ? [...unshare, ...test] : test, "inherit");
+// In a user namespace, root could not reach a checkout in another user's private home folder.
+const candidates = [unshare(), unshare("--map-root-user")];
+const prefix = candidates.find((it) => run([...it, "true"], "ignore") === 0) ?? [];
+process.exitCode = run([...prefix, ...test], "inherit");

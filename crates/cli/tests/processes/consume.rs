@@ -207,18 +207,17 @@ fn exit_status_chooses_the_retry() {
 #[cfg(target_os = "linux")]
 #[test]
 fn first_process_of_a_container_reaps_orphans() {
-    const UNSHARE: [&str; 5] = ["--user", "--map-root-user", "--pid", "--mount-proc", "--kill-child"];
-    if !Command::new("unshare").args(UNSHARE).arg("true").status().is_ok_and(|status| status.success()) {
+    let Some(mut contained) = crate::common::namespaces::unshare(&["--pid", "--mount-proc", "--kill-child"])
+    else {
         return crate::common::skip("first_process_of_a_container_reaps_orphans", "no PID namespaces");
-    }
+    };
     let place = Place::open();
     let (_archive, at) = archive(&place, NO_SEED, "archive");
     store(&place, &at, [1]);
     // A zombie still takes signals.
     let script = "orphan=$(sleep 0.1 & echo $!); while kill -0 $orphan; do sleep 0.1; done; printf $PPID";
     let worker = worker(&place, &at, "--channel c --until-caught-up", script);
-    let mut contained = Command::new("unshare");
-    contained.args(UNSHARE).arg(worker.get_program()).args(worker.get_args());
+    contained.arg(worker.get_program()).args(worker.get_args());
     for (name, value) in worker.get_envs() {
         match value {
             Some(value) => contained.env(name, value),

@@ -133,7 +133,8 @@ fn wcf_address_and_nfd_channel_name_are_normalized() {
 fn read_only_key_works_with_and_without_state_dir() {
     const MOUNT: &str = "mount -t tmpfs none secret && install -D -m $0 key secret/..data/key && \
         ln -s ..data/key secret/key && mount -o remount,ro secret && exec \"$@\"";
-    if !Command::new("unshare").args(["-rm", "true"]).status().is_ok_and(|status| status.success()) {
+    let unshare = || crate::common::namespaces::unshare(&["--mount"]);
+    if unshare().is_none() {
         return crate::common::skip("a key on a read-only mount", "no mount namespaces");
     }
     let place = Place::open();
@@ -143,9 +144,9 @@ fn read_only_key_works_with_and_without_state_dir() {
     fs::create_dir(place.path("secret")).unwrap();
     let node = |mode: &str, more: &str| {
         let node = command(&place, &format!("node m --open --resolver none --identity secret/key {more}"));
-        let mut mounted = Command::new("unshare");
-        mounted.args(["-rm", "sh", "-c", MOUNT, mode]).arg(node.get_program()).args(node.get_args());
-        mounted.current_dir(place.path("")).envs(crate::common::ISOLATED);
+        let mut mounted = unshare().unwrap();
+        mounted.args(["sh", "-c", MOUNT, mode]).arg(node.get_program()).args(node.get_args());
+        mounted.current_dir(place.path(""));
         mounted
     };
     for mode in ["400", "440", "644"] {

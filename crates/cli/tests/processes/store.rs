@@ -106,10 +106,9 @@ fn repeating_an_interrupted_purge_erases_the_payloads() {
 
 #[cfg(target_os = "linux")]
 mod full_disk {
-    use std::process::Command;
-
     use super::*;
-    use crate::common::{command_of, skip};
+    use crate::common::namespaces::unshare;
+    use crate::common::skip;
 
     /// Shell functions for the full-disk tests. `fill` uses up the free space in the folder `disk`. `pc` runs
     /// `peerchannel` with the address in `$AT` as its seed.
@@ -122,12 +121,12 @@ mod full_disk {
     "#;
 
     fn script(test: &str, script: &str) -> Option<Ran> {
-        if !Command::new("unshare").args(["-rm", "true"]).status().is_ok_and(|status| status.success()) {
+        let Some(mut command) = unshare(&["--mount"]) else {
             skip(test, "no mount namespaces");
             return None;
-        }
+        };
         let (place, script) = (Place::new(), [PRELUDE, script].concat());
-        let mut command = command_of("unshare".as_ref(), ["-rm", "sh", "-ec", &script]);
+        command.args(["sh", "-ec", &script]);
         command.env("PC", env!("CARGO_BIN_EXE_peerchannel")).env("AT", place.reserve_address());
         command.env("CREDENTIAL", place.credential());
         command.env("RELEASED", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/fixtures/0.2.0"));

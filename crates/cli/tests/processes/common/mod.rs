@@ -7,6 +7,8 @@
 
 #[cfg(target_os = "linux")]
 pub(crate) mod cable;
+#[cfg(target_os = "linux")]
+pub(crate) mod namespaces;
 #[cfg(unix)]
 pub(crate) mod postgres;
 pub(crate) mod relay;

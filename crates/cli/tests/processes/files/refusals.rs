@@ -49,19 +49,18 @@ fn two_receivers_can_download_into_the_same_folder() {
 #[cfg(target_os = "linux")]
 #[test]
 fn receiver_keeps_download_if_disk_fills_while_unpacking() {
-    use std::process::Command;
+    use crate::common::namespaces::unshare;
+    use crate::common::{Proc, skip};
 
-    use crate::common::{Proc, command_of, skip};
-
-    if !Command::new("unshare").args(["-rm", "true"]).status().is_ok_and(|status| status.success()) {
-        return skip("a full disk", "there are no user namespaces");
-    }
+    let Some(mut mounted) = unshare(&["--mount"]) else {
+        return skip("a full disk", "no mount namespaces");
+    };
     let (place, first) = (Place::open(), open_seed());
     let (root, inbox) = (folder(&place, "big"), folder(&place, "inbox"));
     fs::write(format!("{root}/file"), vec![1; 2 << 20]).unwrap();
     let receiver = at(&place, &first.addr(), &["receive-files", "m", "--name", "bob", "--dir", &inbox]);
     let script = "mount -t tmpfs -o size=4m none \"$0\" && head -c 1M /dev/zero >\"$0/other\" && exec \"$@\"";
-    let mut mounted = command_of("unshare".as_ref(), ["-rm", "sh", "-c", script, &inbox]);
+    mounted.args(["sh", "-c", script, &inbox]);
     mounted.arg(receiver.get_program()).args(receiver.get_args());
     let mut bob = Proc::start_unread("bob", mounted);
     bob.expect_text();

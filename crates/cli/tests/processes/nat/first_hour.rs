@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use peerchannel_netlab::{Access, Host};
@@ -19,6 +19,16 @@ const GUIDES: &str = concat!(
 /// Stands in for `systemctl` and `loginctl`. The test itself runs the unit that it has been told to start.
 const SYSTEMCTL: &str = "#!/bin/sh\necho \"$*\" >> \"$HOME/systemctl.log\"\n";
 
+/// Puts the command at `path`. The ordinary user could not follow a symbolic link into another user's private home
+/// folder, where the checkout is under `sudo`.
+fn install(path: &Path) {
+    let built = env!("CARGO_BIN_EXE_peerchannel");
+    if fs::hard_link(built, path).is_err() {
+        // If this process wrote the file, another test's child could inherit it open, which prevents running it.
+        assert!(Command::new("cp").arg(built).arg(path).status().unwrap().success());
+    }
+}
+
 /// A host with an ordinary user's empty home folder.
 struct Machine {
     host: Host,
@@ -29,7 +39,7 @@ impl Machine {
     fn new(host: Host) -> Self {
         let home = Place::open();
         fs::create_dir(home.path("bin")).unwrap();
-        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_peerchannel"), home.path("bin/peerchannel")).unwrap();
+        install(&home.path("bin/peerchannel"));
         for name in ["bin/systemctl", "bin/loginctl"] {
             fs::set_permissions(home.secret(name, SYSTEMCTL), fs::Permissions::from_mode(0o700)).unwrap();
         }

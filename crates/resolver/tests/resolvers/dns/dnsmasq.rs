@@ -53,16 +53,20 @@ fn isolate(test: impl Future<Output = ()>) {
         // Does not wait for the system's lookups that are still unanswered.
         return runtime.shutdown_background();
     }
-    let isolated = || {
+    let isolated = |user_options: &[&str]| {
         let mut command = Command::new("unshare");
-        command.args(["--map-root-user", "--net", "--mount", "sh", "-c", SETUP, "sh"]).env(INSIDE, "1");
+        command.args(user_options).args(["--net", "--mount", "sh", "-c", SETUP, "sh"]).env(INSIDE, "1");
         command
     };
-    if !isolated().args([DNSMASQ, "--version"]).output().is_ok_and(|probe| probe.status.success()) {
+    let works = |user_options: &&[&str]| {
+        isolated(user_options).args([DNSMASQ, "--version"]).output().is_ok_and(|probe| probe.status.success())
+    };
+    // In a user namespace, root could not reach a checkout in another user's private home folder.
+    let Some(user_options) = [&[][..], &["--map-root-user"]].into_iter().find(works) else {
         return skip("needs dnsmasq, and network and mount namespaces");
-    }
+    };
     let test = std::thread::current().name().unwrap().to_owned();
-    let output = isolated()
+    let output = isolated(user_options)
         .arg(std::env::current_exe().unwrap())
         .args(["--exact", "--include-ignored", &test])
         .output()
