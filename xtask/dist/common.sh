@@ -67,6 +67,14 @@ select_emulator() {
     export QEMU_CPU
 }
 
+# check_licenses FOLDER: the folder has both license texts.
+check_licenses() {
+    local name
+    for name in LICENSE-APACHE LICENSE-MIT; do
+        cmp "$repository/$name" "$1/$name" || fail "$1 lacks $name"
+    done
+}
+
 # Writes a mesh password into the file `password`.
 write_password() {
     (umask 077 && echo "violet anchor tundra pickle orbit lamp" >password)

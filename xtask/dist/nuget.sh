@@ -8,6 +8,7 @@ mkdir feed
 cp "$1" feed
 dotnet build "$repository/crates/dotnet/Consumers.slnx" --source "$PWD/feed" --packages "$PWD/packages" \
     --artifacts-path "$PWD/built" --disable-build-servers --verbosity quiet
+check_licenses packages/peerchannel/*
 
 export NATIVE_MEMBER=$command
 step "the tests on .NET"

@@ -22,6 +22,7 @@ check_quick_start() {
 }
 
 check() {
+    check_licenses environment/lib/*/site-packages/peerchannel-*.dist-info/licenses
     check_quick_start environment/lib/*/site-packages/peerchannel/_native.abi3.so
     check_example environment/bin/python environment/bin/python
 }

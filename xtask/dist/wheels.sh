@@ -22,8 +22,10 @@ check() {
     for wheel; do
         step "${wheel##*/}"
         if [[ $wheel == *x86_64.whl ]]; then
+            check_licenses x86_64/lib/*/site-packages/peerchannel-*.dist-info/licenses
             check_example x86_64/bin/python x86_64/bin/python
         else
+            check_licenses aarch64/usr/lib/python3/dist-packages/peerchannel-*.dist-info/licenses
             check_example x86_64/bin/python qemu-aarch64-static -cpu cortex-a53 -L aarch64 aarch64/usr/bin/python3
         fi
     done

@@ -4,6 +4,7 @@
 //! each sibling from the package it has just built.
 
 mod install;
+mod licenses;
 
 use std::path::{self, Path};
 
@@ -40,10 +41,7 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     let metadata = process::metadata()?;
     let empty = Vec::new();
     let packages = metadata["packages"].as_array().unwrap_or(&empty);
-    let missing: Vec<String> = packages.iter().filter(|p| is_published(p)).flat_map(missing).collect();
-    if !missing.is_empty() {
-        return Err(format!("a package is not complete:\n  {}", missing.join("\n  ")));
-    }
+    require_complete(&published(&metadata))?;
     let unpublished: Vec<String> = packages
         .iter()
         .filter(|p| !is_published(p))
@@ -55,12 +53,30 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     if depth != Depth::Install {
         return Ok(());
     }
-    let packed: Vec<Packed<'_>> = packages
-        .iter()
-        .filter(|p| is_published(p))
+    let packed: Vec<Packed<'_>> = published(&metadata)
+        .into_iter()
         .filter_map(|p| Some(Packed { name: p["name"].as_str()?, version: p["version"].as_str()? }))
         .collect();
     install::check(&packed, &target_dir)
+}
+
+/// Fails if a package lacks a manifest field or a license text.
+fn require_complete(packages: &[&Value]) -> Result<(), String> {
+    let mut faults = Vec::new();
+    for package in packages {
+        faults.extend(missing(package));
+        faults.extend(licenses::missing(package)?);
+    }
+    if faults.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("a package is not complete:\n  {}", faults.join("\n  ")))
+    }
+}
+
+/// Returns the published packages in the output of `cargo metadata`.
+fn published(metadata: &Value) -> Vec<&Value> {
+    metadata["packages"].as_array().into_iter().flatten().filter(|package| is_published(package)).collect()
 }
 
 /// Returns whether a package is published. In the metadata, `publish = false` is an empty list of registries.

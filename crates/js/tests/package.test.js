@@ -87,6 +87,14 @@ h.test("the build has no path of the machine that made it", () => {
   }
 });
 
+h.test("the package has both license texts", async () => {
+  await install();
+  for (const name of ["LICENSE-APACHE", "LICENSE-MIT"]) {
+    const packed = readFileSync(join(project, "node_modules/peerchannel/dist", name), "utf8");
+    assert.equal(packed, readFileSync(join(h.PACKAGE, "../..", name), "utf8"));
+  }
+});
+
 h.test("the examples of the manual pass tsc --strict", async () => {
   await install();
   const given = `declare const mesh: import("peerchannel").Mesh, password: string, ticket: string;`;
