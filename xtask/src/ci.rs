@@ -74,7 +74,6 @@ const FULL: &[Step] = &[
     step("docs", lint::docs),
     step("cross", || cross::lint_systems(&target_dir()?)).skipped_if(|| cross::missing(&cross::SYSTEMS)),
     step("test --full", test_full),
-    step("js test --fresh", test_fresh_package).skipped_if(js::missing_for_fresh_test),
     step("fresh seeds", test_fresh_seeds),
     step("compat mesh", || compat::run(&["mesh"])),
     step("compat api", || compat::run(&["api"])),
@@ -127,18 +126,9 @@ fn run_steps(steps: &[Step]) -> Result<(), String> {
     if failed.is_empty() { Ok(()) } else { Err(format!("{} failed", failed.join(", "))) }
 }
 
-/// Runs all tests. If a fresh build of the npm package follows, the embedded one gets only the tests of what
-/// `peerchannel web` serves, and those of the MQTT listener, which use neither build.
+/// Runs all tests, those of the npm package against a fresh build with the profile of a release.
 fn test_full() -> Result<(), String> {
-    let mut command = xtask(&["test", "--full"])?;
-    if js::missing_for_fresh_test()?.is_none() {
-        command.env("PEERCHANNEL_JS_ONLY", "messages,page,mqtt");
-    }
-    process::run(&mut command)
-}
-
-fn test_fresh_package() -> Result<(), String> {
-    process::run(xtask(&["js", "test", "--fresh"])?.env("PEERCHANNEL_JS_SKIP", "mqtt"))
+    process::run(xtask(&["test", "--full"])?.env(js::FULL, "1"))
 }
 
 /// Runs the lifecycle tests with seeds that no earlier run has used. A failure prints its seed.

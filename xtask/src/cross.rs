@@ -129,6 +129,12 @@ impl Toolchain {
     }
 
     fn missing_targets(&self, targets: &[&'static str]) -> Result<Vec<&'static str>, String> {
+        let libraries = self.rustlib()?;
+        Ok(targets.iter().copied().filter(|target| !libraries.join(target).join("lib").is_dir()).collect())
+    }
+
+    /// Returns the directory of the standard libraries and their source.
+    pub(crate) fn rustlib(&self) -> Result<PathBuf, String> {
         let rustc = match self {
             Self::Active => env::var_os("RUSTC").map_or_else(|| "rustc".into(), PathBuf::from),
             Self::In(bin) => bin.join("rustc"),
@@ -137,8 +143,7 @@ impl Toolchain {
         if !output.status.success() {
             return Err(format!("`{} --print sysroot` ended with {}", rustc.display(), output.status));
         }
-        let libraries = Path::new(String::from_utf8_lossy(&output.stdout).trim_end()).join("lib/rustlib");
-        Ok(targets.iter().copied().filter(|target| !libraries.join(target).join("lib").is_dir()).collect())
+        Ok(Path::new(String::from_utf8_lossy(&output.stdout).trim_end()).join("lib/rustlib"))
     }
 
     pub(crate) fn cargo(&self, subcommand: &str) -> Result<Command, String> {

@@ -7,14 +7,15 @@ mod plan;
 mod release;
 
 pub(crate) use self::binary::NOTICES;
-use self::plan::{Artifact, Plan};
+use self::plan::{Artifact, Plan, Profile};
 use self::release::Release;
 pub(crate) use self::release::tar;
-use crate::{bindings, process, root};
+use crate::{bindings, js, process, root};
 
 /// Runs `cargo xtask dist ARGS`.
 pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     let plan = Plan::parse(args).map_err(|why| format!("dist: {why}"))?;
+    check_client(&plan, js::require_current)?;
     require_tools(&plan)?;
     let release = Release::new(plan.profile)?;
     for artifact in &plan.artifacts {
@@ -35,6 +36,19 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     Ok(())
 }
 
+/// Fails if a file of the release would contain a browser client that `require_current` rejects.
+fn check_client(plan: &Plan, require_current: fn() -> Result<(), String>) -> Result<(), String> {
+    if !plan.artifacts.iter().any(|artifact| artifact.has_client()) {
+        return Ok(());
+    }
+    let Err(why) = require_current() else { return Ok(()) };
+    if plan.profile == Profile::Debug {
+        eprintln!("dist: warning: {why}");
+        return Ok(());
+    }
+    Err(format!("dist: {why}"))
+}
+
 /// Fails before the long builds if a program is missing.
 fn require_tools(plan: &Plan) -> Result<(), String> {
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -51,5 +65,20 @@ fn require_tools(plan: &Plan) -> Result<(), String> {
         Ok(())
     } else {
         Err(format!("dist: install {}; docs/internals/releasing.md says how", missing.join(", ")))
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stale_client_is_refused_where_it_would_be_released() {
+        let with_stale = |args| check_client(&Plan::parse(args).unwrap(), || Err("stale".into()));
+        assert_eq!(with_stale(&[]).unwrap_err(), "dist: stale");
+        assert!(with_stale(&["c", "npm"]).is_err());
+        assert!(with_stale(&["c", "nuget", "sdist", "wheels"]).is_ok());
+        assert!(with_stale(&["--debug"]).is_ok());
+        assert!(check_client(&Plan::parse(&[]).unwrap(), || Ok(())).is_ok());
     }
 }

@@ -98,10 +98,11 @@ usage: cargo xtask COMMAND
   web lint                       ESLint, Prettier and tsc on that page
   js build                       the npm package, into crates/js/dist; needs Node.js, clang, llvm-ar
                                  and Rust for wasm32, which is found as for `cross`
-  js embed                       build it, and compress its page into crates/cli/web
+  js embed                       build it, and compress it into crates/cli/web; only for a release
   js lint                        ESLint, Prettier and tsc on it
-  js test [--fresh] [--command FILE]
-                                 the embedded build, or a fresh one, in headless Chromium
+  js test [--embedded | --fresh] [--command FILE]
+                                 test it in headless Chromium: by default a fresh debug build if calls
+                                 or js have changed since the embedded build, and otherwise that one
   js bench [--command FILE]      its size, its time to a first message, and its message rate
   fuzz [--seconds S] [--keep] [TARGET...]
                                  looks for inputs that break something, S (60) seconds for each
@@ -115,8 +116,8 @@ usage: cargo xtask COMMAND
   dist [--check] [--debug] [--arch ARCH]... [ARTIFACT...]
                                  build a release into target/artifacts: linux, deb, image, windows,
                                  macos, wheels, sdist, npm, c, nuget and crates. --check also installs
-                                 and runs each (needs root); --debug does not optimize. See
-                                 docs/internals/releasing.md
+                                 and runs each (needs root); --debug does not optimize, and accepts a
+                                 stale embedded client. See docs/internals/releasing.md
   package [--verify]             pack every crate that is published (and build it from the package)
   package --install [--target-dir DIR]
                                  pack, install the command from the packages and from git into a

@@ -1,5 +1,6 @@
 // Writes `dist/`: the package, and in `dist/site` the files of `peerchannel web`.
-// Usage: node scripts/bundle.js FOLDER, where FOLDER has the output of wasm-bindgen and the notices.
+// Usage: node scripts/bundle.js FOLDER [--no-wasm-opt]
+// FOLDER has the output of wasm-bindgen and the notices.
 
 import { execFileSync } from "node:child_process";
 import { copyFileSync, rmSync } from "node:fs";
@@ -50,17 +51,17 @@ await build({
 });
 run("typescript/bin/tsc", ["--project", "tsconfig.types.json"]);
 
-// Sorting puts the instances of each generic function side by side, which makes the download a tenth smaller.
-// It also drops the names. `-Oz` takes minutes, and gains nothing after compression.
-run("binaryen/bin/wasm-opt", [
-  ...[
-    join(generated, "peerchannel_bg.wasm"),
-    "--output",
-    "dist/peerchannel.wasm",
-    "--no-validation",
-  ],
-  ...["--duplicate-function-elimination", "--reorder-functions-by-name"],
-]);
+const wasm = join(generated, "peerchannel_bg.wasm");
+if (process.argv.includes("--no-wasm-opt")) {
+  copyFileSync(wasm, "dist/peerchannel.wasm");
+} else {
+  // Sorting puts the instances of each generic function side by side, which makes the download a tenth smaller.
+  // It also drops the names. `-Oz` takes minutes, and gains nothing after compression.
+  run("binaryen/bin/wasm-opt", [
+    ...[wasm, "--output", "dist/peerchannel.wasm", "--no-validation"],
+    ...["--duplicate-function-elimination", "--reorder-functions-by-name"],
+  ]);
+}
 copyFileSync(join(generated, "NOTICES.txt"), "dist/NOTICES.txt");
 for (const name of ["LICENSE-APACHE", "LICENSE-MIT"]) copyFileSync(`../../${name}`, `dist/${name}`);
 copyFileSync("page/index.html", "dist/site/index.html");

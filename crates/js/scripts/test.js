@@ -1,7 +1,7 @@
 // Runs the tests, in a network namespace of their own where the system allows one. Its `lo` also has an address
 // that is not a loopback address, which the tests of relays and of insecure pages need.
 // Usage: node scripts/test.js [OPTION of node --test...] [FILE...]
-// Without a FILE, PEERCHANNEL_JS_ONLY and PEERCHANNEL_JS_SKIP select files by names such as `page,tabs`.
+// Without a FILE, PEERCHANNEL_JS_ONLY selects files by names such as `page,tabs`.
 
 import { spawnSync } from "node:child_process";
 import { readdirSync } from "node:fs";
@@ -9,10 +9,10 @@ import { readdirSync } from "node:fs";
 const ADDRESS = "10.47.0.1";
 
 const given = process.argv.slice(2);
-const lists = (variable, name) => process.env[variable]?.split(",").includes(name.split(".")[0]);
+const only = process.env.PEERCHANNEL_JS_ONLY?.split(",");
 const all = readdirSync("tests")
   .filter((name) => name.endsWith(".test.js"))
-  .filter((name) => lists("PEERCHANNEL_JS_ONLY", name) ?? !lists("PEERCHANNEL_JS_SKIP", name));
+  .filter((name) => only?.includes(name.split(".")[0]) ?? true);
 const files = given.some((it) => it.endsWith(".js")) ? [] : all.map((name) => `tests/${name}`);
 const test = [process.execPath, "--test", "--test-concurrency=2", ...given, ...files];
 

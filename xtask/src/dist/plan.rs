@@ -85,6 +85,20 @@ impl Artifact {
         }
     }
 
+    /// Returns whether the artifact contains the embedded build of the browser client.
+    pub(super) const fn has_client(self) -> bool {
+        match self {
+            Self::Linux
+            | Self::Deb
+            | Self::Image
+            | Self::Windows
+            | Self::Macos
+            | Self::Npm
+            | Self::Crates => true,
+            Self::Wheels | Self::Sdist | Self::C | Self::Nuget => false,
+        }
+    }
+
     /// Returns whether this kind of machine builds the artifact.
     fn is_built_here(self) -> bool {
         (self == Self::Macos) == cfg!(target_os = "macos")
