@@ -122,6 +122,8 @@ usage: cargo xtask COMMAND
   package --install [--target-dir DIR]
                                  pack, install the command from the packages and from git into a
                                  temporary folder, and run `peerchannel demo` with each
+  package --publish              upload the crates, waiting for the registry's rate limit; run it again
+                                 to resume
 ";
 
 fn main() -> ExitCode {

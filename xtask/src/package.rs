@@ -1,16 +1,18 @@
-//! The `package` command, which packages every crate that is to be published.
+//! The `package` command, which packages every crate that is to be published, and publishes them.
 //!
 //! The crates depend on each other and none is published yet, so cargo packages them in one run and resolves
 //! each sibling from the package it has just built.
 
 mod install;
 mod licenses;
+mod publish;
 
 use std::path::{self, Path};
 
 use serde_json::Value;
 
 use self::install::Packed;
+use crate::js;
 use crate::process::{self, at, cargo};
 
 /// How thoroughly the packages are checked.
@@ -32,9 +34,10 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
         ["--install", "--target-dir", dir] => {
             (Depth::Install, path::absolute(dir).map_err(at(Path::new(dir)))?)
         }
+        ["--publish"] => return publish(),
         _ => {
             return Err(format!(
-                "package: unknown arguments {args:?}: use --verify or --install [--target-dir DIR]"
+                "package: unknown arguments {args:?}: use --verify, --publish or --install [--target-dir DIR]"
             ));
         }
     };
@@ -58,6 +61,13 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
         .filter_map(|p| Some(Packed { name: p["name"].as_str()?, version: p["version"].as_str()? }))
         .collect();
     install::check(&packed, &target_dir)
+}
+
+/// Uploads the crates. An upload is permanent, so all of them are checked and packed before the first.
+fn publish() -> Result<(), String> {
+    js::require_current().map_err(|why| format!("package: {why}"))?;
+    run(&[])?;
+    publish::run(&published(&process::metadata()?))
 }
 
 /// Fails if a package lacks a manifest field or a license text.
