@@ -55,12 +55,15 @@ const LINTS: &[Step] = &[
     step("web lint", web::lint),
     step("js lint", js::lint),
     step("shellcheck", lint::shell_scripts).skipped_if(|| Ok(lint::missing_for_shell_scripts())),
-    step("deny", lint::deny).skipped_if(|| Ok(lint::missing_for_deny())),
     step("clippy", lint::clippy),
     step("clippy for wasm32", || cross::lint_wasm(&target_dir()?))
         .skipped_if(|| cross::missing(&[cross::WASM])),
     step("clippy of benches", lint::benchmarks),
 ];
+
+/// The check of the dependencies. Without cargo-deny, `ci --full` fails and the other commands skip it.
+const DENY: Step = step("deny", lint::deny);
+const OPTIONAL_DENY: Step = DENY.skipped_if(|| Ok(lint::missing_for_deny()));
 
 /// The steps of `ci` that follow the lints.
 const QUICK: &[Step] = &[
@@ -89,14 +92,14 @@ const FRESH_SEEDS: [(&str, u64); 4] = [
 
 /// Runs `cargo xtask lint`.
 pub(crate) fn lint() -> Result<(), String> {
-    run_steps(LINTS)
+    run_steps(&[LINTS, &[OPTIONAL_DENY]].concat())
 }
 
 /// Runs `cargo xtask ci ARGS`.
 pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     match args {
-        [] => run_steps(&[LINTS, QUICK].concat()),
-        ["--full"] => run_steps(&[LINTS, FULL].concat()),
+        [] => run_steps(&[LINTS, &[OPTIONAL_DENY], QUICK].concat()),
+        ["--full"] => run_steps(&[LINTS, &[DENY], FULL].concat()),
         _ => Err(format!("ci: unknown arguments {args:?}: the only option is --full")),
     }
 }

@@ -59,10 +59,15 @@ pub(crate) fn missing_for_deny() -> Option<String> {
 /// Checks licences, bans and sources with `cargo-deny`. Advisories need the network, so they are checked only
 /// on request.
 pub(crate) fn deny() -> Result<(), String> {
+    if let Some(reason) = missing_for_deny() {
+        return Err(reason);
+    }
     let mut command = cargo(&["deny", "--workspace", "check", "--hide-inclusion-graph"]);
     command.args(["bans", "licenses", "sources"]);
     if std::env::var_os("PEERCHANNEL_ADVISORIES").is_some() {
         command.arg("advisories");
+    } else {
+        println!("not checked: advisories, which need the network and PEERCHANNEL_ADVISORIES=1");
     }
     process::run(&mut command)
 }
