@@ -10,21 +10,19 @@ permissions:
   contents: read
 
 env:
-  CARGO_TERM_COLOR: always
   CARGO_INCREMENTAL: 0
 
 jobs:
   linux:
-    runs-on: ubuntu-latest
-    timeout-minutes: 180
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # the compatibility checks build the released commits
-      - run: rustup toolchain install stable --profile minimal --component rustfmt --component clippy
-      - run: cargo install cargo-nextest --locked --version '^0.9'
-      # Network namespaces and installing iproute2 need root.
-      - run: sudo --preserve-env=PATH,HOME,CARGO_TERM_COLOR,CARGO_INCREMENTAL .ci/run --full
+      - uses: ./.github/actions/checks
+        with:
+          arguments: --full
 
   others:
     strategy:
@@ -32,8 +30,11 @@ jobs:
       matrix:
         system: [macos-latest, windows-latest]
     runs-on: ${{ matrix.system }}
-    timeout-minutes: 90
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
-      - run: rustup toolchain install stable --profile minimal
+      # No lint runs here, so these jobs test the latest Rust.
+      - uses: ./.github/actions/rust
+        with:
+          toolchain: stable
       - run: cargo xtask test --full

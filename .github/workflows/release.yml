@@ -9,14 +9,13 @@ permissions:
   contents: read
 
 env:
-  CARGO_TERM_COLOR: always
   CARGO_INCREMENTAL: 0
 
 jobs:
   linux:
     # The NuGet package includes the libraries for macOS.
     needs: macos
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 360
     steps:
       - uses: actions/checkout@v4
@@ -26,6 +25,8 @@ jobs:
           rustup toolchain install stable --profile minimal --target
           x86_64-unknown-linux-musl,aarch64-unknown-linux-musl,armv7-unknown-linux-musleabihf,x86_64-pc-windows-gnu,aarch64-unknown-linux-gnu,armv7-unknown-linux-gnueabihf
       - run: sudo apt-get update && sudo apt-get install -y buildah gcc-mingw-w64-x86-64-win32 mono-devel nasm zip
+      - name: Allow the user namespaces of buildah
+        run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
       - uses: actions/setup-dotnet@v4
         with:
           dotnet-version: 10.0.x
@@ -47,7 +48,7 @@ jobs:
 
   macos:
     runs-on: macos-latest
-    timeout-minutes: 120
+    timeout-minutes: 240
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install stable --profile minimal --target aarch64-apple-darwin,x86_64-apple-darwin
@@ -59,7 +60,7 @@ jobs:
 
   draft:
     needs: linux
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     permissions:
       contents: write
     steps:
