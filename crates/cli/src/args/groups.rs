@@ -41,7 +41,7 @@ A value that is not UTF-8 or contains NUL is in a variable that ends in _BASE64 
 chooses these values, so quote them.
 
 The first Ctrl-C or SIGTERM lets running jobs finish and saves the progress; a command that then exits with
-an error uses up no attempt. A second signal kills the jobs, which costs each an attempt, as a crash does.
+an error uses up no attempt. A second signal kills the jobs. As in a crash, one that ran alone uses an attempt.
 Failures, dead letters and lost messages are reported on stderr. Exits 1 if messages were missing or progress
 was not saved; dead letters, and jobs that are purged while it runs, do not change the exit status.
 

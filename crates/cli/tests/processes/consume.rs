@@ -182,6 +182,18 @@ fn first_signal_finishes_the_running_job_and_saves_it() {
 }
 
 #[test]
+fn job_with_one_attempt_runs_once_if_its_worker_is_killed() {
+    let place = Place::open();
+    let (_archive, at) = archive(&place, NO_SEED, "archive");
+    store(&place, &at, [1, 2, 3]);
+    let script = "number=$(cat); echo $number >> done; test $number != 2 || kill -KILL $PPID";
+    catch_up(&place, &at, "--channel c --attempts 1", script);
+    assert_eq!(recorded(&place), [1, 2]);
+    catch_up(&place, &at, "--channel c --attempts 1", RECORD).expect(0, &["$dead/g"]);
+    assert_eq!(recorded(&place), [1, 2, 3]);
+}
+
+#[test]
 fn signal_to_the_worker_and_its_command_costs_no_attempt() {
     let place = Place::open();
     let (_archive, at) = archive(&place, NO_SEED, "archive");

@@ -91,7 +91,7 @@ pub(super) struct AttemptsRecord {
     /// The number of attempts started.
     #[prost(uint32, tag = "2")]
     pub(super) count: u32,
-    /// Whether the last attempt has no result, and is lost if it gets none. That of a suspect fails instead.
+    /// Whether the last attempt has no result, and is lost if it gets none. One that runs alone fails instead.
     #[prost(bool, tag = "3")]
     pub(super) is_open: bool,
     /// The number of earlier attempts that were lost.

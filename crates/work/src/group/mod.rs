@@ -301,7 +301,7 @@ impl Group {
     }
 
     /// Sets how often a message is tried before it is dead-lettered, at least once. An attempt whose worker
-    /// dies does not count, unless two in a row have ended so: the job then runs alone on its worker.
+    /// dies counts if it ran alone on that worker. After two in a row that did not, the job gets a worker to itself.
     /// Default: 5.
     pub const fn attempts(mut self, attempts: u32) -> Self {
         self.retry.attempts = attempts;

@@ -87,15 +87,70 @@ async fn job_that_crashes_its_worker_is_the_only_dead_letter() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failures_before_a_crash_count_and_the_interrupted_attempt_does_not() {
-    for (is_interrupted, last_attempt) in [(false, 5), (true, 6)] {
+async fn job_with_one_attempt_runs_once_if_it_crashes_its_worker_alone() {
+    for (poison, concurrency) in [(0, 1), (2, 1), (2, 8)] {
+        let mut world = World::new().await;
+        let orders = world.join().await.channel("orders");
+        // The key makes them run one at a time.
+        for number in 0..5 {
+            orders.publish_keyed("k", number.to_string()).await.unwrap().stored(1).await.unwrap();
+        }
+        let group = |mesh: &Mesh| billing(mesh).concurrency(concurrency).attempts(1).until_caught_up();
+        let doomed = world.join().await;
+        let mut first = group(&doomed).join().unwrap();
+        for _ in 0..poison {
+            job(&mut first).await.ack();
+        }
+        let running = job(&mut first).await;
+        crash(&world, &doomed);
+        drop((running, first, doomed));
+        sleep(30 * SECOND).await;
+
+        let mut second = group(&world.join().await).join().unwrap();
+        let mut runs = Vec::new();
+        while let Some(job) = second.next_job().await {
+            runs.push(job.text().parse::<u32>().unwrap());
+            job.ack();
+        }
+        assert_eq!(runs, (poison + 1..5).collect::<Vec<_>>(), "concurrency {concurrency}");
+        assert_eq!(second.stats().dead_letters, 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_with_one_attempt_do_not_wait_for_an_archive_that_is_down() {
+    let mut world = World::new().await;
+    world.publish(0..100).await;
+    let mut consumer = billing(&world.join().await).attempts(1).join().unwrap();
+    let first = job(&mut consumer).await;
+    sleep(5 * SECOND).await;
+    world.stop_archive().await;
+    first.ack();
+    let began = Instant::now();
+    for _ in 1..100 {
+        job(&mut consumer).await.ack();
+    }
+    assert!(began.elapsed() < 10 * SECOND, "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn failures_before_a_crash_count_and_an_attempt_beside_another_job_does_not() {
+    // The number of jobs that the crash interrupts, and the attempts that follow.
+    for (interrupted, expected) in [(0, &[3, 4, 5][..]), (1, &[4, 5]), (2, &[4, 5, 6])] {
         let mut world = World::new().await;
         world.publish(0..1).await;
         let doomed = world.join().await;
-        let mut first = billing(&doomed).backoff(4 * SECOND).join().unwrap();
+        let mut first = billing(&doomed).concurrency(2).backoff(4 * SECOND).join().unwrap();
         job(&mut first).await.fail("first failure");
         job(&mut first).await.fail("second failure");
-        let running = if is_interrupted { Some(job(&mut first).await) } else { None };
+        let mut running = Vec::new();
+        if interrupted > 0 {
+            running.push(job(&mut first).await);
+        }
+        if interrupted > 1 {
+            world.publish(1..2).await;
+            running.push(job(&mut first).await);
+        }
         sleep(3 * SECOND).await;
         crash(&world, &doomed);
         drop((running, first, doomed));
@@ -103,17 +158,22 @@ async fn failures_before_a_crash_count_and_the_interrupted_attempt_does_not() {
         let mut second = billing(&world.join().await).until_caught_up().join().unwrap();
         let mut attempts = Vec::new();
         while let Some(job) = second.next_job().await {
+            if job.text() == "1" {
+                job.ack();
+                continue;
+            }
             attempts.push(job.attempt);
             assert!(attempts.len() <= 3, "the failures before the crash were forgotten: {attempts:?}");
             job.fail("again");
         }
-        assert_eq!(attempts, [last_attempt - 2, last_attempt - 1, last_attempt]);
+        assert_eq!(attempts, expected);
         second.close().await.unwrap();
 
         let mesh = world.join().await;
         let mut dead = mesh.channel("$dead/billing").subscribe().history(History::Last(9)).await.unwrap();
         let letter = dead.next().await.and_then(Incoming::message).unwrap();
-        assert_eq!(letter.headers.get("dead-letter-attempts"), Some(last_attempt.to_string().as_str()));
+        let last_attempt = expected.last().unwrap().to_string();
+        assert_eq!(letter.headers.get("dead-letter-attempts"), Some(last_attempt.as_str()));
     }
 }
 

@@ -268,9 +268,9 @@ impl Dispatcher {
 
     fn assign(&mut self, now: Instant) {
         self.schedule.set_wall_clock(self.wall_ms());
-        self.schedule.assign(now - self.began, |worker, job| {
+        self.schedule.assign(now - self.began, |worker, job, dispatch| {
             if let Some(outbox) = self.links.outbox(worker) {
-                self.saver.send(now, outbox, job);
+                self.saver.send(now, outbox, job, dispatch);
             }
         });
         if self.saver.can_hold() {

@@ -3,7 +3,7 @@
 //! Jobs are normally sent before a checkpoint records them. A job that crashes the dispatcher's own process
 //! would then never be counted, and be retried forever. So a dispatcher saves first and sends afterwards
 //! (*write-ahead*) for its first jobs, and after a crash for long enough to reach such a job. It also does so
-//! for every suspect.
+//! for every suspect, and where the schedule [asks for it](Dispatch::AfterCheckpoint).
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::links::Receipts;
 use crate::group::frames::{Frame, JobFrame};
 use crate::group::link::Outbox;
+use crate::group::schedule::Dispatch;
 
 /// Minimum interval between checkpoints (a guess). Each costs every archive a sync.
 const INTERVAL_MIN: Duration = Duration::from_millis(200);
@@ -41,8 +42,12 @@ pub(super) struct Saver {
     not_before: Instant,
     saving: Option<(Saving, Receipts)>,
     write_ahead: WriteAhead,
-    /// The jobs that are sent once the next checkpoint is saved.
+    /// The jobs that are sent once a checkpoint with their start is saved.
     held: Vec<(Arc<Outbox>, Box<JobFrame>)>,
+    /// How many of them are in the checkpoint that is being saved.
+    recorded: usize,
+    /// Whether the last checkpoint was not saved. Waiting for one before each job would then stall the group.
+    is_failing: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -57,7 +62,15 @@ impl Saver {
     pub(super) fn new(follows_crash: bool) -> Self {
         let write_ahead = if follows_crash { WriteAhead::UntilResult } else { WriteAhead::FirstJobs };
         let now = Instant::now();
-        Self { wanted_at: Some(now), not_before: now, saving: None, write_ahead, held: Vec::new() }
+        Self {
+            wanted_at: Some(now),
+            not_before: now,
+            saving: None,
+            write_ahead,
+            held: Vec::new(),
+            recorded: 0,
+            is_failing: false,
+        }
     }
 
     pub(super) const fn note_change(&mut self) {
@@ -86,9 +99,16 @@ impl Saver {
     }
 
     /// Sends a job to its worker, or holds it until it is saved.
-    pub(super) fn send(&mut self, now: Instant, outbox: &Arc<Outbox>, job: Box<JobFrame>) {
+    pub(super) fn send(
+        &mut self,
+        now: Instant,
+        outbox: &Arc<Outbox>,
+        job: Box<JobFrame>,
+        dispatch: Dispatch,
+    ) {
         self.wanted_at.get_or_insert(now + START_DELAY);
-        if self.held.is_empty() && !self.writes_ahead(now) {
+        let needs_checkpoint = dispatch == Dispatch::AfterCheckpoint && !self.is_failing;
+        if self.held.is_empty() && !self.writes_ahead(now) && !needs_checkpoint {
             return outbox.push(Frame::Job(job));
         }
         if matches!(self.write_ahead, WriteAhead::FirstJobs) {
@@ -102,12 +122,12 @@ impl Saver {
     /// Holds a suspect until it is saved. Requires [`can_hold`](Self::can_hold).
     pub(super) fn send_suspect(&mut self, now: Instant, outbox: &Arc<Outbox>, job: Box<JobFrame>) {
         self.write_ahead_from(now);
-        self.send(now, outbox, job);
+        self.send(now, outbox, job, Dispatch::AfterCheckpoint);
     }
 
     /// Sends the held jobs.
     pub(super) fn release(&mut self) {
-        self.held.drain(..).for_each(|(outbox, job)| outbox.push(Frame::Job(job)));
+        self.release_first(self.held.len());
     }
 
     /// Returns when the next checkpoint is due.
@@ -125,6 +145,7 @@ impl Saver {
         self.wanted_at = None;
         self.not_before = Instant::now() + for_size.max(for_records).clamp(INTERVAL_MIN, INTERVAL_MAX);
         self.saving = Some((saving, receipts));
+        self.recorded = self.held.len();
     }
 
     /// Delays the next checkpoint, because there is nothing to save yet.
@@ -142,8 +163,16 @@ impl Saver {
             Some((_, receipts)) if outcome.is_ok() => receipts.send(),
             _ => self.note_change(),
         }
-        self.release();
+        self.is_failing = outcome.is_err();
+        self.release_first(self.recorded);
         outcome
+    }
+
+    fn release_first(&mut self, count: usize) {
+        self.recorded = 0;
+        for (outbox, job) in self.held.drain(..count) {
+            outbox.push(Frame::Job(job));
+        }
     }
 
     fn writes_ahead(&self, now: Instant) -> bool {

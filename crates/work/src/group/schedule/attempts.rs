@@ -1,8 +1,8 @@
 //! The attempts at one unfinished message, and what follows from them.
 //!
-//! If a worker dies, any of its jobs may be the cause, or none. Their attempts are *lost*, and do not count against
-//! the limit. A message that loses attempts repeatedly becomes a *suspect*. It runs alone on a worker, and a crash
-//! then counts.
+//! An attempt that runs alone on its worker has failed if that worker dies. If the worker has several jobs, any of
+//! them may be the cause. Their attempts are *lost*, and do not count against the limit. A message that loses attempts
+//! repeatedly becomes a *suspect*, and gets a worker to itself.
 
 use std::time::Duration;
 
@@ -26,24 +26,30 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    /// Starts an attempt, and returns its number.
+    /// Starts an attempt, which counts unless it is [shared](Self::share). Returns its number.
     pub(super) fn start(&mut self) -> u32 {
-        let is_suspect = self.is_suspect();
         let record = &mut self.record;
         if record.is_open {
             record.lost = record.lost.saturating_add(1);
             record.lost_in_a_row = record.lost_in_a_row.saturating_add(1);
         }
-        record.is_open = !is_suspect;
+        record.is_open = false;
         record.count = record.count.saturating_add(1);
         self.reason.clear();
         record.count
+    }
+
+    /// Records that the running attempt does not have its worker to itself. That of a suspect counts nevertheless.
+    pub(super) const fn share(&mut self) {
+        self.record.is_open = self.record.lost_in_a_row < SUSPECT_LOSSES;
     }
 
     /// Continues with the attempt that a worker reports, which an earlier dispatcher may have started.
     pub(super) fn resume(&mut self, attempt: u32) {
         if attempt > self.record.count {
             self.start();
+            // Nothing is known of the jobs that ran beside it.
+            self.share();
             self.record.count = attempt;
         }
     }

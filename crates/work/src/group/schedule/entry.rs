@@ -30,6 +30,15 @@ pub(in crate::group) struct Loaded {
     pub(in crate::group) job: Box<JobFrame>,
 }
 
+/// When a job may be sent to its worker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::group) enum Dispatch {
+    AtOnce,
+    /// Once a checkpoint has its start. With an earlier checkpoint, a successor would repeat a last attempt, or make a
+    /// dead letter of the job that the worker got before.
+    AfterCheckpoint,
+}
+
 /// A message that has used up its attempts.
 #[derive(Debug)]
 pub(in crate::group) struct FailedJob {

@@ -30,8 +30,8 @@ use std::time::Duration;
 use peerchannel::NodeId;
 
 use self::attempts::Attempts;
+pub(super) use self::entry::{Dispatch, FailedJob, Loaded, RetryPolicy};
 use self::entry::{Entry, State};
-pub(super) use self::entry::{FailedJob, Loaded, RetryPolicy};
 use self::ids::FinishedIds;
 use self::inherited::Inherited;
 use self::keys::KeyQueues;
@@ -228,7 +228,7 @@ impl Schedule {
 
     // ---- workers -------------------------------------------------------------
 
-    /// Handles a new link of a worker. Its jobs that are not in `running` count as lost.
+    /// Handles a new link of a worker. The attempts at its jobs that are not in `running` have ended.
     pub(super) fn attach(&mut self, now: Time, worker: NodeId, running: &BTreeSet<Position>) {
         if !self.has_jobs_on(worker) {
             return;
@@ -311,7 +311,7 @@ impl Schedule {
 
     /// Assigns ready messages to free workers, oldest first and to the least busy worker. A message without
     /// attempts left becomes a dead letter instead. While a suspect waits, one worker gets nothing.
-    pub(super) fn assign(&mut self, now: Time, mut send: impl FnMut(NodeId, Box<JobFrame>)) {
+    pub(super) fn assign(&mut self, now: Time, mut send: impl FnMut(NodeId, Box<JobFrame>, Dispatch)) {
         while let Some(&(_, position)) = self.delayed.first().filter(|(due, _)| *due <= now) {
             self.set_state(position, State::Waiting);
         }
@@ -340,7 +340,14 @@ impl Schedule {
             } else {
                 let draining = if self.suspects.is_empty() { None } else { self.slots.next_to_isolate() };
                 let Some(worker) = self.slots.least_busy(draining) else { return };
-                self.start(position, worker, &mut send);
+                let was_at_stake = self.slots.is_at_stake(worker);
+                let Some(job) = self.start(position, worker) else { return };
+                let needs_checkpoint = was_at_stake || self.slots.is_at_stake(worker);
+                send(
+                    worker,
+                    job,
+                    if needs_checkpoint { Dispatch::AfterCheckpoint } else { Dispatch::AtOnce },
+                );
             }
         }
     }
@@ -350,8 +357,9 @@ impl Schedule {
         while let Some((_, &position)) = self.suspects.first_key_value()
             && let Some(worker) = self.slots.next_to_isolate()
             && !self.has_jobs_on(worker)
+            && let Some(job) = self.start(position, worker)
         {
-            self.start(position, worker, &mut send);
+            send(worker, job);
         }
     }
 
@@ -443,16 +451,34 @@ impl Schedule {
 
     // ---- transitions ---------------------------------------------------------
 
-    fn start(&mut self, position: Position, worker: NodeId, send: &mut impl FnMut(NodeId, Box<JobFrame>)) {
+    /// Starts an attempt, and returns the job to send.
+    fn start(&mut self, position: Position, worker: NodeId) -> Option<Box<JobFrame>> {
         let Some(Entry { attempts, message: Some(message), .. }) = self.entries.get_mut(&position) else {
-            return;
+            return None;
         };
         self.totals.retries = self.totals.retries.saturating_add(u64::from(attempts.count() > 0));
         message.job.attempt = attempts.start();
         let job = message.job.clone();
         self.set_state(position, State::Running(worker));
         self.repeat_after(position);
-        send(worker, job);
+        Some(job)
+    }
+
+    /// Gives a running job a slot of its worker. Attempts that share a worker no longer count if it dies.
+    fn occupy(&mut self, worker: NodeId, position: Position) {
+        if let Some(joined) = self.slots.occupy(worker, position)
+            && let Some(entry) = self.entries.get_mut(&joined)
+        {
+            entry.attempts.share();
+        }
+        let Some(Entry { attempts, .. }) = self.entries.get_mut(&position) else { return };
+        if self.slots.running(worker) > 1 {
+            attempts.share();
+        }
+        if attempts.is_suspect() && !attempts.is_open() {
+            self.slots.isolate(worker, position);
+        }
+        self.slots.set_at_stake(worker, attempts.is_exhausted(self.retry));
     }
 
     /// Makes the messages that are ahead of a running one run again, including those that are not read yet.
@@ -531,12 +557,7 @@ impl Schedule {
         match state {
             State::Waiting => self.make_ready(position),
             State::Suspect => self.suspects.extend(entry.message.as_ref().map(|it| (it.index, position))),
-            State::Running(worker) => {
-                self.slots.occupy(worker);
-                if entry.attempts.is_suspect() && !entry.attempts.is_open() {
-                    self.slots.isolate(worker, position);
-                }
-            }
+            State::Running(worker) => self.occupy(worker, position),
             State::Delayed(due) => _ = self.delayed.insert((due, position)),
             State::Scheduled(due_ms) => _ = self.scheduled.insert((due_ms, position)),
             State::Dead => {}

@@ -19,8 +19,12 @@ pub(super) struct Slots {
 struct Load {
     slots: usize,
     running: usize,
-    /// The job that runs alone on this worker.
+    /// The job that has had this worker to itself since it began.
+    sole: Option<Position>,
+    /// The suspect that keeps other jobs off this worker.
     isolated: Option<Position>,
+    /// Whether the job that this worker got last becomes a dead letter if the worker dies.
+    is_at_stake: bool,
     /// The value of `Slots::assigned` when the worker last got a job.
     last_job: u64,
 }
@@ -57,15 +61,27 @@ impl Slots {
         self.workers.get(&worker).is_some_and(|load| load.isolated.is_some())
     }
 
-    pub(super) fn occupy(&mut self, worker: NodeId) {
+    /// Gives a worker a job. Returns the one that has had the worker to itself until now.
+    pub(super) fn occupy(&mut self, worker: NodeId, position: Position) -> Option<Position> {
         self.assigned += 1;
         let load = self.workers.entry(worker).or_default();
-        (load.running, load.last_job) = (load.running + 1, self.assigned);
+        load.running += 1;
+        load.last_job = self.assigned;
+        std::mem::replace(&mut load.sole, (load.running == 1).then_some(position))
+    }
+
+    pub(super) fn set_at_stake(&mut self, worker: NodeId, is_at_stake: bool) {
+        self.workers.entry(worker).or_default().is_at_stake = is_at_stake;
+    }
+
+    pub(super) fn is_at_stake(&self, worker: NodeId) -> bool {
+        self.workers.get(&worker).is_some_and(|load| load.is_at_stake)
     }
 
     pub(super) fn release(&mut self, worker: NodeId, position: Position) {
         if let Some(load) = self.workers.get_mut(&worker) {
             load.running -= 1;
+            load.sole.take_if(|sole| *sole == position);
             load.isolated.take_if(|isolated| *isolated == position);
         }
     }

@@ -44,7 +44,7 @@ fn assign(schedule: &mut Schedule, now: Time) -> Vec<(u8, u64, u32)> {
     let mut send = |worker: NodeId, job: Box<JobFrame>| {
         sent.push((worker.as_bytes()[0], Position::from(job.position).sequence, job.attempt));
     };
-    schedule.assign(now, &mut send);
+    schedule.assign(now, |worker, job, _| send(worker, job));
     schedule.assign_suspects(send);
     sent
 }
@@ -333,5 +333,55 @@ fn finished_message_repeats_after_an_inherited_run_of_an_earlier_one() {
         }
         report(&mut schedule, (1, 1, 1), Outcome::Acknowledged);
         assert_eq!(assign(&mut schedule, NOW), [(1, 2, 1)]);
+    }
+}
+
+/// Returns a schedule with one attempt per message, one worker, and `messages` messages.
+fn with_one_attempt(slots: usize, messages: u64) -> Schedule {
+    let mut schedule = Schedule::new(RetryPolicy { attempts: 1, backoff: SECOND });
+    schedule.set_slots(node(1), slots);
+    (1..=messages).for_each(|sequence| schedule.add_message(message(sequence, "")));
+    schedule
+}
+
+fn dispatches(schedule: &mut Schedule) -> Vec<Dispatch> {
+    let mut dispatches = Vec::new();
+    schedule.assign(NOW, |_, _, dispatch| dispatches.push(dispatch));
+    dispatches
+}
+
+#[test]
+fn attempt_that_ends_with_its_worker_counts_only_if_it_ran_alone() {
+    for (slots, messages, repeats) in [(1, 1, 0), (4, 1, 0), (4, 2, 2)] {
+        let mut first = with_one_attempt(slots, messages);
+        assign(&mut first, NOW);
+        let mut successor = with_one_attempt(slots, messages);
+        successor.merge(NOW, 0, &first.snapshot(NOW, 0, 0).0, true);
+        first.remove_worker(NOW, node(1));
+        first.set_slots(node(2), slots);
+        for mut schedule in [first, successor] {
+            assert_eq!(assign(&mut schedule, NOW).len(), repeats, "{messages} messages, {slots} slots");
+            assert_eq!(schedule.poll_dead_letter().is_some(), repeats == 0);
+        }
+    }
+}
+
+#[test]
+fn last_attempt_that_runs_alone_and_the_next_job_of_its_worker_wait_for_a_checkpoint() {
+    use Dispatch::{AfterCheckpoint, AtOnce};
+
+    assert_eq!(dispatches(&mut with_one_attempt(3, 3)), [AfterCheckpoint, AfterCheckpoint, AtOnce]);
+
+    let mut schedule = schedule(&[1], &["k", "k", "k"]);
+    for (attempt, dispatch) in [(1, AtOnce), (2, AtOnce), (3, AfterCheckpoint)] {
+        assert_eq!(dispatches(&mut schedule), [dispatch]);
+        if attempt < 3 {
+            let retry = Report::result(at(1), attempt, Verdict::RetryAfter(Duration::ZERO, ""));
+            schedule.on_report(NOW, node(1), &retry);
+        }
+    }
+    for (finished, dispatch) in [((1, 1, 3), AfterCheckpoint), ((1, 2, 1), AtOnce)] {
+        report(&mut schedule, finished, Outcome::Acknowledged);
+        assert_eq!(dispatches(&mut schedule), [dispatch]);
     }
 }

@@ -5,7 +5,8 @@
 //! * a message runs again only after its handler failed, or for a reason in docs/reference/jobs.md: its own worker died before
 //!   the result was saved, an earlier message with its key ran, the mesh was partitioned, or all archives were down;
 //! * if a message with a key runs again, its publisher's later ones run again after it, except in a partition;
-//! * a healthy message becomes a dead letter only after it has used up its attempts as a suspect;
+//! * a healthy message becomes a dead letter only after it has used up its attempts, of which those that began beside
+//!   another job and ended with their worker count only for a suspect;
 //! * a retry waits for the backoff or the delay that its handler chose, unless one of those reasons applies or the clocks differ;
 //! * no job starts before the due time that its publisher chose;
 //! * a dead letter that the operator has sent back runs again, although the operator also pauses the group.
@@ -41,7 +42,7 @@ const CHOSEN_DELAY: Duration = Duration::from_secs(6);
 
 const ATTEMPTS: u32 = 3;
 
-/// Number of attempts that end with their worker and do not count, before a message is a suspect.
+/// Number of attempts beside another job that end with their worker and do not count, before a message is a suspect.
 const FREE_LOSSES: u32 = 2;
 
 /// The actors' RNG and records. The RNG is separate, so that the group does not change the other actors' choices.
@@ -220,7 +221,7 @@ impl Workers {
         }
         violations.extend(records.stale_keys(site));
         for (number, attempts) in &records.dead_letters {
-            if !always_fails(*number) && *attempts < ATTEMPTS + FREE_LOSSES {
+            if !always_fails(*number) && *attempts < ATTEMPTS + records.free_losses(*number) {
                 violations.push(format!("the group dead-lettered {number} after {attempts} attempts"));
             }
         }
@@ -271,6 +272,22 @@ impl Records {
             outages.iter().any(|(from, to)| *from <= second.began && first.began <= *to + SAVED_WITHIN);
         let has_lost_worker = self.disruptions.values().any(|at| (first.began..=second.began).contains(at));
         has_died || had_outage && has_lost_worker || was_partitioned(site, first, second)
+    }
+
+    /// Returns how many attempts at a message must not have counted.
+    fn free_losses(&self, number: u64) -> u32 {
+        let runs = self.runs.get(&number).into_iter().flatten();
+        let lost = runs.filter(|run| run.ended.is_none() && self.began_beside_another(run)).count();
+        FREE_LOSSES.min(u32::try_from(lost).unwrap())
+    }
+
+    fn began_beside_another(&self, run: &Run) -> bool {
+        self.runs.values().flatten().any(|other| {
+            other.worker == run.worker
+                && !std::ptr::eq(other, run)
+                && other.began <= run.began
+                && other.ended.is_none_or(|ended| run.began < ended)
+        })
     }
 
     /// Returns whether an earlier message with the same key has run between two runs of `number`.
