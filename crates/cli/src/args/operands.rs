@@ -126,7 +126,7 @@ impl Operands {
                 return Err(Failure::usage("with --mesh, give only MESSAGE; quote one of several words"));
             }
             (Some(mesh), None) if self.has_short_mesh_flag => {
-                self.check_short_mesh_flag(mesh, options, settings, without_payload)?
+                self.note_short_mesh_flag(mesh, options, settings, without_payload)
             }
             (Some(_), None) => None,
             (None, _) => {
@@ -160,43 +160,38 @@ impl Operands {
         self.second.is_none() && self.file.is_none()
     }
 
-    /// Checks whether the value of `-m` may have been meant as the message.
-    fn check_short_mesh_flag(
+    /// Prints a note if the value of `-m` was probably meant as the message. Scripts rely on it being the mesh.
+    fn note_short_mesh_flag(
         &self,
         mesh: &str,
         options: &MeshOptions,
         settings: &Settings,
         without_payload: WithoutPayload,
-    ) -> Result<Option<Doubt>, Failure> {
+    ) -> Option<Doubt> {
         let configured = settings.complete(MeshOptions::default()).mesh_name.as_deref().and_then(mesh_of);
         let is_configured = |word: &str| configured.as_ref().is_some_and(|mesh| names(word, mesh));
         if is_configured(mesh) || mesh.parse::<Ticket>().is_ok() || self.file.is_some() {
-            return Ok(None);
+            return None;
         }
-        let operand = self.first.as_ref().map(|word| word.to_string_lossy());
-        let advice = format!(
-            "-m names the mesh, not the message: to send {mesh:?}, write -c CHANNEL {0}; if it is the mesh, write \
-             --mesh {0}",
-            shell_word(mesh)
-        );
         // A script that publishes to a second mesh has that mesh's credential.
         let is_member =
             mesh_of(mesh).is_some_and(|name| default_member_file(&name).is_ok_and(|path| path.exists()));
         let has_credential = is_member || options.has_credential() || options.has_certificate();
         let is_unlikely =
             !has_credential && (configured.is_some() || without_payload == WithoutPayload::ReadsDevice);
-        match operand {
-            Some(operand) if is_configured(&operand) => Err(Failure::usage(advice)),
-            Some(_) => Ok(None),
-            None if is_unlikely && without_payload == WithoutPayload::WaitsForTyping => {
-                Err(Failure::usage(advice))
-            }
-            None if is_unlikely || without_payload == WithoutPayload::WaitsForTyping => {
-                tell(&format!("note: {advice}"));
-                Ok(is_unlikely.then_some(Doubt::MayBeMessage))
-            }
-            None => Ok(Some(Doubt::MeshMayBeMessage)),
+        let is_doubtful = match &self.first {
+            Some(operand) => is_configured(&operand.to_string_lossy()),
+            None => is_unlikely || without_payload == WithoutPayload::WaitsForTyping,
+        };
+        if !is_doubtful {
+            return self.first.is_none().then_some(Doubt::MeshMayBeMessage);
         }
+        tell(&format!(
+            "note: -m names the mesh, not the message: to send {mesh:?}, write -c CHANNEL {0}; if it is the mesh, \
+             write --mesh {0}",
+            shell_word(mesh)
+        ));
+        None
     }
 
     /// Checks whether the user may have meant the first operand otherwise than the rule reads it. Returns a

@@ -8,12 +8,13 @@ use super::{configure, enter, start, typed, write_default_file};
 use crate::common::{ONLINE, Place};
 
 #[test]
-fn message_given_with_the_short_flag_of_the_mesh_is_refused() {
+fn short_flag_always_names_the_mesh_and_gets_a_note_if_it_seems_to_be_the_message() {
     let place = Place::open();
     let _ann = configure(&place, "m");
-    for line in ["pub -c chat -m hello", "pub m -c chat -m hello"] {
-        enter(&place, line).expect(2, &["-m names the mesh", "write -c CHANNEL hello"]);
-    }
+    let note = ["-m names the mesh", "write -c CHANNEL hello"];
+    enter(&place, "pub -c chat -m hello").expect(0, &note);
+    // Nobody is in the mesh `hello`.
+    enter(&place, "pub m -c chat -m hello --timeout 100ms").expect(1, &note);
     enter(&place, "pub -c chat -m m").expect(0, &[]);
     enter(&place, "pub -h broker -t chat -m hello").expect(2, &["peerchannel pub -c chat hello"]);
 
@@ -23,7 +24,7 @@ fn message_given_with_the_short_flag_of_the_mesh_is_refused() {
         let status = |line| typed(&place, line).stdin(Stdio::null()).output().unwrap().status.code();
         assert_eq!(status(unconfigured), Some(0), "a script has given the mesh's credential");
         write_default_file(&place, "open = true\nlisten = 'localhost:0'\nresolver = 'none'");
-        assert_eq!(status("pub -c chat -m hello"), Some(2));
+        assert_eq!(status("pub -c log -m plant"), Some(0), "the configuration has given it");
     }
 }
 
