@@ -43,7 +43,7 @@ pub(crate) use expelled::Expelled;
 pub use expelled::ExpulsionFault;
 pub use expiry::Expiry;
 pub use expulsion_folder::ExpulsionFolder;
-pub(crate) use facts::Chain;
+pub(crate) use facts::{Chain, predates_roster};
 pub use file::X509File;
 pub(crate) use file::is_der;
 pub use history::HistoryTrust;

@@ -73,7 +73,7 @@ pub(crate) struct ExpelArgs {
     /// Keep this one of them (repeatable)
     #[arg(long, value_name = "NAME")]
     pub(crate) keep_invitee: Vec<String>,
-    /// Expel NAME even if the roster does not list it, as for a member that release 0.3.0 has enrolled
+    /// Expel NAME even if the roster is complete and does not list it
     #[arg(long)]
     pub(crate) unlisted: bool,
     /// How long to wait for the first neighbor

@@ -89,12 +89,20 @@ async fn preview(mesh: &Mesh, args: &ExpelArgs) -> Result<Vec<RosterEntry>, Fail
         Ok(affected) => Ok(affected),
         Err(ExpelError::NoRoster) if !needs_roster => Ok(Vec::new()),
         Err(ExpelError::Unknown) if args.unlisted => Ok(Vec::new()),
-        Err(ExpelError::Unknown) => Err(Failure::runtime(format!(
-            "the roster has no member {:?}: check the spelling with `{}`; if release 0.3.0 has enrolled it, or its \
-             inviter has not been online since, add --unlisted",
-            args.member,
-            hint::for_others("members", mesh.mesh_name(), " --all")
-        ))),
+        Err(ExpelError::Unknown) => {
+            let list = hint::for_others("members", mesh.mesh_name(), " --all");
+            let problem =
+                format!("the roster has no member {:?}: check the spelling with `{list}`", args.member);
+            if needs_roster || mesh.is_roster_complete().await {
+                return Err(Failure::runtime(format!(
+                    "{problem}; to expel that name anyway, add --unlisted"
+                )));
+            }
+            tell(&format!(
+                "warning: {problem}; the roster may be incomplete, so that name is expelled anyway"
+            ));
+            Ok(Vec::new())
+        }
         Err(error) => Err(Failure::runtime(with_causes(&error))),
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of `create`, `invite`, `enroll` and `expel`, and of the rights that the commands honor.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -204,14 +205,47 @@ fn expel_fails_until_a_neighbor_that_enforces_expulsions_has_it() {
 #[test]
 fn expel_refuses_a_name_that_is_misspelled_or_out_of_reach() {
     let plant = Plant::create();
-    plant.enroll("hub", "--all-rights");
     plant.enroll("admin", "--expel");
-    let owner = plant.node("owner", "none");
-    let expel = |args: &str| plant.run("admin", &format!("expel plant {args} -r {}", owner.addr()));
+    let expel = |args: &str| {
+        let owner = plant.node("owner", "none");
+        plant.run("admin", &format!("expel plant {args} -r {}", owner.addr()))
+    };
     expel("hbu").expect(1, &["no member \"hbu\"", "--all", "--unlisted"]);
-    expel("hub").expect(1, &["all rights"]);
     expel("owner").expect(1, &["owner"]);
     expel("old --unlisted").expect(0, &["is expelled"]);
+    plant.enroll("hub", "--all-rights");
+    expel("hub").expect(1, &["all rights"]);
+    expel("hbu --dry-run").expect(1, &["no member \"hbu\""]);
+}
+
+#[test]
+fn member_that_an_offline_inviter_has_enrolled_is_expelled_with_a_warning() {
+    let plant = Plant::create();
+    plant.enroll("hub", "--read #");
+    plant.enroll("admin", "--invite --read #");
+    plant.enroll_by("admin", "laptop", "--read #");
+    let hub = plant.node("hub", "none");
+    let run = |member, args: &str| plant.run(member, &format!("{args} -r {}", hub.addr()));
+    run("owner", "expel plant laptop").expect(0, &["check the spelling", "\"laptop\" is expelled"]);
+    run("laptop", "members plant").expect(1, &["revoked"]);
+}
+
+#[test]
+fn offline_member_that_release_0_3_has_enrolled_is_expelled() {
+    let plant = Plant(Place::open());
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/fixtures/0.3.0/club");
+    for file in ["owner.member", "cy.member", "guest.member"] {
+        let path = plant.0.path(file);
+        fs::copy(fixtures.join(file), &path).unwrap();
+        #[cfg(unix)]
+        fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
+    }
+    let cy = Proc::start("cy", plant.command("cy", "node club --member-file cy.member"));
+    let run = |member, args: &str| {
+        plant.run(member, &format!("{args} --member-file {member}.member -r {}", cy.addr()))
+    };
+    run("owner", "expel club guest").expect(0, &["check the spelling", "\"guest\" is expelled"]);
+    run("guest", "members club").expect(1, &["revoked"]);
 }
 
 #[test]

@@ -90,6 +90,14 @@ impl Roster {
         self.mark_online(self.keys.with(|keyring, now| keyring.roster(now)))
     }
 
+    /// Returns whether this copy is known to list everybody. Cancel safe.
+    pub(crate) async fn is_complete(&self) -> bool {
+        let is_owner_online = self.entries().await.iter().any(|entry| entry.is_owner && entry.is_online);
+        is_owner_online
+            && self.replicas.has_reconciled()
+            && self.keys.with(|keyring, _| keyring.is_owners_roster_complete())
+    }
+
     /// Lists the members to which an expulsion of `name` by this member would apply.
     pub(crate) fn affected_by(&self, name: &MemberName) -> Vec<RosterEntry> {
         self.mark_online(self.keys.with(|keyring, now| keyring.affected_by(name, now)))

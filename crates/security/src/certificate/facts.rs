@@ -58,6 +58,12 @@ pub(super) fn public_key(der: &[u8]) -> Result<[u8; 32], CertificateFault> {
     key.map_err(|_| CertificateFault::Invalid("its key is not Ed25519".to_owned()))
 }
 
+/// Returns whether release 0.3.0, which had no roster, may have created a mesh's CA. Its serial numbers have 16 bytes,
+/// and those of later releases at most 8 (docs/protocol.md section 12.4).
+pub(crate) fn predates_roster(authority: &[u8]) -> bool {
+    !subject::parse(authority).is_ok_and(|certificate| certificate.raw_serial().len() <= size_of::<u64>())
+}
+
 /// Returns the channels that a mesh's CA seals.
 ///
 /// Path validation ignores a trust anchor's own signature. It is checked here, because an inviter could otherwise

@@ -37,7 +37,7 @@ fn params(Template { name, terms, expires, is_ca, sealed, .. }: &Template<'_>) -
     params.distinguished_name.push(DnType::CommonName, *name);
     let time = |seconds| (UNIX_EPOCH + Duration::from_secs(seconds)).into();
     (params.not_before, params.not_after) = (time(terms.since), time(*expires));
-    // Positive, and one of 2^62.
+    // Positive, and one of 2^62. `predates_roster` relies on the length.
     params.serial_number = Some(SerialNumber::from_slice(&(rand::random::<u64>() >> 1 | 1).to_be_bytes()));
     if *is_ca {
         // An inviter's two certificates have one key, and need different subjects.

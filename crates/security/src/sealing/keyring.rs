@@ -23,7 +23,7 @@ use super::rights_change::{RightsPlan, SetRightsFault};
 use super::roster::{
     MEMBERS_MAX, Member, ReinstateFault, Roster, RosterEntry, displaced, reinstatable, replaced, successor,
 };
-use crate::certificate::{DATED_AHEAD_MAX, Expelled, Lineage};
+use crate::certificate::{DATED_AHEAD_MAX, Expelled, Lineage, predates_roster};
 use crate::{CLOCK_SKEW, CertificateFault, Certification, Identity, MemberCredential, verify};
 
 /// The certificates, generations and grants that one member knows. It does no I/O, and `now` is the time since 1970.
@@ -38,6 +38,8 @@ pub struct Keyring {
     signing_key: Identity,
     private_key: PrivateKey,
     roster: Roster,
+    /// Whether the mesh may have enrolled members before it had a roster.
+    predates_roster: bool,
     generations: BTreeMap<KeyId, Generation>,
     entries: KeyEntries,
     revision: u64,
@@ -112,6 +114,7 @@ impl Keyring {
             signing_key,
             private_key,
             roster,
+            predates_roster: predates_roster(credential.authority()),
             generations,
             entries,
             revision: 0,
@@ -201,6 +204,17 @@ impl Keyring {
     /// Lists the members in the order of their names.
     pub fn roster(&mut self, now: Duration) -> Vec<RosterEntry> {
         self.describe(now, |_| true)
+    }
+
+    /// Returns whether the owner's roster must list everybody: the mesh has always had one, it has room, and no other
+    /// member may invite.
+    #[must_use]
+    pub fn is_owners_roster_complete(&self) -> bool {
+        let is_other_inviter =
+            |member: &Member| !member.lineage.is_owner() && member.rights.holds(&Right::Invite);
+        !self.predates_roster
+            && self.roster.len() < MEMBERS_MAX
+            && !self.roster.values().any(is_other_inviter)
     }
 
     /// Lists the members to which an expulsion of `name` by this member would apply, including expelled ones.

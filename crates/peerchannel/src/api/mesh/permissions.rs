@@ -230,6 +230,17 @@ impl Mesh {
         }
     }
 
+    /// Returns whether the [roster](Self::roster) is known to list everybody, so that a name that it lacks is no member.
+    ///
+    /// That needs a mesh that release 0.4.0 or a later one has created, and in which only the owner may invite. The owner
+    /// must be online, and this node must have had a neighbor's copy, for which it waits like `roster`. Cancel safe.
+    pub async fn is_roster_complete(&self) -> bool {
+        match self.driver.parts().roster() {
+            Some(roster) => roster.is_complete().await,
+            None => false,
+        }
+    }
+
     /// Lists the names that this node knows to have been expelled, including those that were invited again or have
     /// had their rights changed. Cancel safe.
     ///

@@ -62,6 +62,23 @@ async fn member_that_cannot_exchange_the_roster_is_listed_once_it_is_seen() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn roster_is_complete_only_while_its_only_inviter_is_online() {
+    let mut plant = Plant::new().await;
+    assert!(!plant.owner.is_roster_complete().await, "its own copy may come from a backup");
+    let ann = plant.member("ann", "expel").await;
+    wait(2).await;
+    assert!(plant.owner.is_roster_complete().await && ann.is_roster_complete().await);
+    plant.owner.leave().await;
+    wait(2).await;
+    assert!(!ann.is_roster_complete().await);
+
+    let mut plant = Plant::new().await;
+    let _admin = plant.member("admin", "read:# invite").await;
+    wait(2).await;
+    assert!(!plant.owner.is_roster_complete().await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn preview_lists_the_invitees_and_expels_nobody() {
     let mut plant = Plant::new().await;
     let admin = plant.member("admin", "read:# invite expel").await;
