@@ -95,7 +95,9 @@ pub(super) fn prepare(
         let bytes = plan.conf.max_message().unwrap_or_default().clamp(MESSAGE_MAX, tuning::MESSAGE_MAX);
         options.tuning.extend(format!("max_message={bytes}").parse::<Tuned>());
     }
-    stop.survive_reload_signal();
+    if plan.replaces_mosquitto {
+        stop.survive_reload_signal();
+    }
     options.tuning.extend("standalone=true".parse::<Tuned>());
     raise_file_limit();
     Ok(())
