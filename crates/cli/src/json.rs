@@ -11,6 +11,7 @@ mod groups;
 mod message;
 mod mqtt;
 mod permissions;
+mod reference;
 mod requests;
 mod stats;
 #[cfg(test)]
@@ -27,7 +28,6 @@ use peerchannel::{
     Ban, Direct, Epoch, Gap, Incoming, IncomingDirect, MemberInfo, MeshEvent, MeshSize, neighbor_loss_text,
 };
 use serde::Serialize;
-use serde_json::Value;
 use stats::StatsLine;
 use words::{certificate_word, member_loss_word, neighbor_loss_cause, neighbor_loss_word, refusal_word};
 
@@ -36,6 +36,7 @@ pub(crate) use groups::GroupLine;
 pub(crate) use message::{Attributes, headers_text};
 pub(crate) use mqtt::MqttLine;
 pub(crate) use permissions::{PermissionLine, PermissionReply, RosterLine};
+pub(crate) use reference::Reference;
 pub(crate) use requests::{MemberFailure, MemberReply, RequestLine};
 pub(crate) use words::{direct_error_word, publish_error_word, request_reason_word, status_word};
 
@@ -136,7 +137,7 @@ pub(crate) enum Line {
     /// The nodes that this node has banned.
     Bans {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
-        reference: Option<Value>,
+        reference: Option<Reference>,
         bans: Vec<BanLine>,
     },
     /// The certificate files changed; `detail` describes any problem with them.
@@ -189,7 +190,7 @@ pub(crate) enum Line {
     /// The number of members that have received one of this node's messages.
     Reached {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
-        reference: Option<Value>,
+        reference: Option<Reference>,
         channel: String,
         epoch: u64,
         seq: u64,
@@ -199,7 +200,7 @@ pub(crate) enum Line {
     /// Archives have synced one of this node's messages to disk.
     Stored {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
-        reference: Option<Value>,
+        reference: Option<Reference>,
         channel: String,
         epoch: u64,
         seq: u64,
@@ -208,7 +209,7 @@ pub(crate) enum Line {
     /// The mesh accepted a message from this node.
     Published {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
-        reference: Option<Value>,
+        reference: Option<Reference>,
         channel: String,
         epoch: u64,
         seq: u64,
@@ -224,13 +225,13 @@ pub(crate) enum Line {
     /// A direct message from this node was acknowledged.
     DirectSent {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
-        reference: Option<Value>,
+        reference: Option<Reference>,
         to: String,
     },
     /// A command failed, or the node hit an error.
     Error {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
-        reference: Option<Value>,
+        reference: Option<Reference>,
         error: &'static str,
         // The most specific known cause; equal to `error` if there is nothing more specific.
         reason: &'static str,
@@ -243,13 +244,13 @@ pub(crate) enum Line {
     /// Acknowledges a successful command that had a `ref` and has no other reply.
     Ok {
         #[serde(rename = "ref")]
-        reference: Value,
+        reference: Reference,
         cmd: &'static str,
     },
     /// The member list.
     Members {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
-        reference: Option<Value>,
+        reference: Option<Reference>,
         members: Vec<MemberLine>,
         // The size of the mesh, and whether all members are listed.
         size: usize,
@@ -264,24 +265,24 @@ pub(crate) enum Line {
     /// This node has suspended.
     Suspended {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
-        reference: Option<Value>,
+        reference: Option<Reference>,
     },
     /// This node has resumed.
     Resumed {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
-        reference: Option<Value>,
+        reference: Option<Reference>,
     },
     /// This node's metadata was updated and is being propagated.
     MetadataSet {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
-        reference: Option<Value>,
+        reference: Option<Reference>,
     },
     /// This node's statistics.
     Stats(Box<StatsLine>),
     /// This node has left the mesh: the last line.
     Left {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
-        reference: Option<Value>,
+        reference: Option<Reference>,
     },
 }
 
@@ -545,7 +546,7 @@ impl Line {
 
     /// Builds an `error` line whose `reason` equals `error`.
     pub(crate) fn error(
-        reference: Option<Value>,
+        reference: Option<Reference>,
         error: &'static str,
         detail: &dyn std::fmt::Display,
     ) -> Self {
@@ -554,7 +555,7 @@ impl Line {
 
     /// Builds an `error` line with a more specific `reason`.
     pub(crate) fn error_because(
-        reference: Option<Value>,
+        reference: Option<Reference>,
         error: &'static str,
         reason: &'static str,
         detail: &dyn std::fmt::Display,
@@ -571,7 +572,7 @@ impl Line {
     }
 
     /// Builds the reply to `members`.
-    pub(crate) fn members(reference: Option<Value>, members: &[MemberInfo], size: MeshSize) -> Self {
+    pub(crate) fn members(reference: Option<Reference>, members: &[MemberInfo], size: MeshSize) -> Self {
         let members = members
             .iter()
             .map(|member| MemberLine {
@@ -601,7 +602,7 @@ impl Line {
     }
 
     /// Builds the reply to `bans`.
-    pub(crate) fn bans(reference: Option<Value>, bans: &[Ban]) -> Self {
+    pub(crate) fn bans(reference: Option<Reference>, bans: &[Ban]) -> Self {
         let line = |ban: &Ban| BanLine { node: ban.node.to_string(), left_ms: millis(ban.left) };
         Self::Bans { reference, bans: bans.iter().map(line).collect() }
     }

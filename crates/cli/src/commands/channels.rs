@@ -5,12 +5,11 @@ use std::time::{Duration, SystemTime};
 use indicatif::DecimalBytes;
 use peerchannel::channel::ChannelInfo;
 use peerchannel::{Channels, Mesh, MeshName};
-use serde_json::Value;
 
 use super::status::join_briefly;
 use crate::args::{ChannelsArgs, Settings, duration_text, selected_pattern};
 use crate::failure::Failure;
-use crate::json::{ChannelsLine, Line};
+use crate::json::{ChannelsLine, Line, Reference};
 use crate::output::{is_interactive, say, say_unless_closed, tell};
 use crate::printable::{printable, shell_word};
 use crate::session::{self, Traffic};
@@ -57,7 +56,7 @@ pub(super) async fn run(args: ChannelsArgs, settings: &Settings, mut stop: Stop)
 }
 
 /// Answers the JSON command.
-pub(super) async fn list_as_json(mesh: Mesh, channels: Channels, reference: Option<Value>) -> String {
+pub(super) async fn list_as_json(mesh: Mesh, channels: Channels, reference: Option<Reference>) -> String {
     match mesh.list_channels(&channels).await {
         Ok(list) => ChannelsLine::new(reference, &list).text(),
         Err(left) => Line::error(reference, "left", &left).text(),

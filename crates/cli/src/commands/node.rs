@@ -23,7 +23,6 @@ use std::time::Duration;
 
 use peerchannel::{Directs, Events, Incoming, Mesh, MeshEvent, MetadataError, NodeId, ReloadError};
 use peerchannel_mqtt::Broker;
-use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
@@ -41,7 +40,7 @@ use crate::failure::Failure;
 use crate::health;
 use crate::input::{self, InputLine};
 use crate::job_result::JobResult;
-use crate::json::{Line, MqttLine, direct_error_word};
+use crate::json::{Line, MqttLine, Reference, direct_error_word};
 use crate::losses::{DRAIN_TIMEOUT, Losses};
 use crate::output::{Closed, Lines};
 use crate::session;
@@ -151,7 +150,7 @@ struct Node {
     rules: Rules,
     hints: Hints,
     // The `ref` of the `leave` command.
-    leave_ref: Option<Value>,
+    leave_ref: Option<Reference>,
     losses: Losses,
     // A line taken from the inbox but not yet queued for stdout.
     unwritten: Option<String>,
@@ -397,7 +396,7 @@ impl Node {
     }
 
     /// Acknowledges a successful command if it had a `ref`.
-    async fn done(&self, reference: Option<Value>, cmd: &'static str) -> Result<(), Closed> {
+    async fn done(&self, reference: Option<Reference>, cmd: &'static str) -> Result<(), Closed> {
         match reference {
             Some(reference) => self.say(Line::Ok { reference, cmd }).await,
             None => Ok(()),
@@ -407,7 +406,7 @@ impl Node {
     /// Reports the outcome of a command whose error code is its name.
     async fn conclude(
         &self,
-        reference: Option<Value>,
+        reference: Option<Reference>,
         cmd: &'static str,
         outcome: Result<(), String>,
     ) -> Result<(), Closed> {
@@ -419,7 +418,7 @@ impl Node {
 
     async fn fail(
         &self,
-        reference: Option<Value>,
+        reference: Option<Reference>,
         error: &'static str,
         detail: &(dyn std::fmt::Display + Sync),
     ) -> Result<(), Closed> {
@@ -428,7 +427,12 @@ impl Node {
     }
 
     /// Sends a direct message in the background, and reports the outcome in a separate line.
-    async fn direct(&mut self, reference: Option<Value>, to: NodeId, payload: Vec<u8>) -> Result<(), Closed> {
+    async fn direct(
+        &mut self,
+        reference: Option<Reference>,
+        to: NodeId,
+        payload: Vec<u8>,
+    ) -> Result<(), Closed> {
         if self.sending.len() >= DIRECTS_MAX {
             let why = format!(
                 "{DIRECTS_MAX} direct messages are unacknowledged, which is the limit: try again later"
@@ -454,7 +458,7 @@ impl Node {
     /// Runs a command that waits for other members in the background, and writes the line that it returns.
     async fn spawn_query(
         &mut self,
-        reference: Option<Value>,
+        reference: Option<Reference>,
         query: impl Future<Output = String> + Send + 'static,
     ) -> Result<(), Closed> {
         if self.requesting.len() >= REQUESTS_MAX {
@@ -470,7 +474,7 @@ impl Node {
     }
 
     /// Sets a filter rule.
-    async fn filter(&mut self, reference: Option<Value>, rule: Rule) -> Result<(), Closed> {
+    async fn filter(&mut self, reference: Option<Reference>, rule: Rule) -> Result<(), Closed> {
         if let Err(why) = self.rules.set(rule) {
             return self.fail(reference, "filter", &why).await;
         }

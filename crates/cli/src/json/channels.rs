@@ -4,16 +4,15 @@ use std::time::UNIX_EPOCH;
 
 use peerchannel::channel::{ChannelInfo, ChannelList};
 use serde::Serialize;
-use serde_json::Value;
 
-use super::{millis, text_of};
+use super::{Reference, millis, text_of};
 
 /// The reply to `channels`.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "channels")]
 pub(crate) struct ChannelsLine {
     #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
-    reference: Option<Value>,
+    reference: Option<Reference>,
     channels: Vec<ChannelLine>,
     complete: bool,
 }
@@ -29,7 +28,7 @@ struct ChannelLine {
 }
 
 impl ChannelsLine {
-    pub(crate) fn new(reference: Option<Value>, list: &ChannelList) -> Self {
+    pub(crate) fn new(reference: Option<Reference>, list: &ChannelList) -> Self {
         let line = |info: &ChannelInfo| ChannelLine {
             name: info.name.to_string(),
             messages: info.messages,

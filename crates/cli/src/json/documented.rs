@@ -74,7 +74,7 @@ fn full_stats() -> peerchannel::MeshStats {
 /// Returns a fully populated sample of every `Line` variant. A variant with mutually exclusive fields has two
 /// samples.
 fn lines() -> Vec<Line> {
-    let reference = || Some(Value::from(1));
+    let reference = || Some(Reference::new(&1.into()));
     let text = || "x".to_owned();
     let addr: SocketAddr = "127.0.0.1:1".parse().unwrap();
     let mut headers = peerchannel::channel::Headers::new();
@@ -188,7 +188,7 @@ fn lines() -> Vec<Line> {
         Line::DirectSent { reference: reference(), to: text() },
         Line::error(reference(), "x", &"x"),
         Line::Warning { detail: text() },
-        Line::Ok { reference: Value::from(1), cmd: "x" },
+        Line::Ok { reference: Reference::new(&1.into()), cmd: "x" },
         Line::Members {
             roster: vec![RosterLine::sample()],
             reference: reference(),

@@ -6,10 +6,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use peerchannel::Incoming;
 use peerchannel_work::{ConsumerEvent, ConsumerStats, DeadLetter, DeadLetters, GroupStatus, Job};
 use serde::Serialize;
-use serde_json::Value;
 
 use super::message::Attributes;
-use super::{Body, is_false, millis, text_of};
+use super::{Body, Reference, is_false, millis, text_of};
 use crate::args::Action;
 use crate::group_action::{Answer, GroupAction};
 
@@ -48,7 +47,7 @@ pub(crate) enum GroupLine {
     /// This node's worker has stopped; `detail` says what went wrong.
     ConsumerStopped {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
-        reference: Option<Value>,
+        reference: Option<Reference>,
         group: String,
         acknowledged: u64,
         failed: u64,
@@ -59,13 +58,13 @@ pub(crate) enum GroupLine {
     /// The mesh's groups.
     Groups {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
-        reference: Option<Value>,
+        reference: Option<Reference>,
         groups: Vec<GroupEntry>,
     },
     /// A change to a group is stored. With dead letters, `count` were affected and `left` remain.
     GroupChanged {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
-        reference: Option<Value>,
+        reference: Option<Reference>,
         group: String,
         action: Action,
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -76,7 +75,7 @@ pub(crate) enum GroupLine {
     /// The oldest of a group's `total` dead letters.
     DeadLetters {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
-        reference: Option<Value>,
+        reference: Option<Reference>,
         group: String,
         total: u64,
         letters: Vec<LetterEntry>,
@@ -184,7 +183,7 @@ impl GroupLine {
     }
 
     pub(crate) fn stopped(
-        reference: Option<Value>,
+        reference: Option<Reference>,
         group: &str,
         stats: ConsumerStats,
         detail: Option<String>,
@@ -193,11 +192,11 @@ impl GroupLine {
         Self::ConsumerStopped { reference, group: group.to_owned(), acknowledged, failed, unsaved, detail }
     }
 
-    pub(crate) fn groups(reference: Option<Value>, groups: Vec<GroupStatus>) -> Self {
+    pub(crate) fn groups(reference: Option<Reference>, groups: Vec<GroupStatus>) -> Self {
         Self::Groups { reference, groups: groups.into_iter().map(GroupEntry::new).collect() }
     }
 
-    pub(crate) fn answer(reference: Option<Value>, request: &GroupAction, answer: Answer) -> Self {
+    pub(crate) fn answer(reference: Option<Reference>, request: &GroupAction, answer: Answer) -> Self {
         let group = request.name.clone();
         let action = request.action;
         match answer {
@@ -303,7 +302,7 @@ impl GroupLine {
     /// Returns samples with every field of every variant, for the comparison with docs/reference/json.md.
     pub(super) fn samples() -> Vec<Self> {
         let text = String::new;
-        let reference = || Some(Value::from(1));
+        let reference = || Some(Reference::new(&1.into()));
         let mut headers = peerchannel::channel::Headers::new();
         headers.append("x", "x").unwrap();
         let attempt = || Attempt {

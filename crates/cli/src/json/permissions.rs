@@ -4,9 +4,8 @@ use std::time::UNIX_EPOCH;
 
 use peerchannel::security::RosterEntry;
 use serde::Serialize;
-use serde_json::Value;
 
-use super::{millis, text_of};
+use super::{Reference, millis, text_of};
 
 /// The reply to a command about the members of a mesh with rights.
 #[derive(Debug, Serialize)]
@@ -14,7 +13,7 @@ pub(crate) struct PermissionLine {
     #[serde(flatten)]
     pub(crate) reply: PermissionReply,
     #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
-    pub(crate) reference: Option<Value>,
+    pub(crate) reference: Option<Reference>,
 }
 
 #[derive(Debug, Serialize)]

@@ -2,9 +2,8 @@
 
 use peerchannel::{ChannelName, IncomingRequest};
 use serde::Serialize;
-use serde_json::Value;
 
-use super::{Body, text_of};
+use super::{Body, Reference, text_of};
 
 /// One line on stdout about a request.
 #[derive(Debug, Serialize)]
@@ -24,14 +23,14 @@ pub(crate) enum RequestLine {
     /// The reply to this node's request to one member, or to any.
     Reply {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
-        reference: Option<Value>,
+        reference: Option<Reference>,
         #[serde(flatten)]
         reply: MemberReply,
     },
     /// The outcome of this node's request to all members.
     Replies {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
-        reference: Option<Value>,
+        reference: Option<Reference>,
         replies: Vec<MemberReply>,
         failures: Vec<MemberFailure>,
     },
@@ -81,7 +80,7 @@ impl RequestLine {
     /// Returns samples with every field of every variant, for the comparison with docs/reference/json.md.
     pub(super) fn samples() -> Vec<Self> {
         let text = String::new;
-        let reference = || Some(Value::from(1));
+        let reference = || Some(Reference::new(&1.into()));
         let with_payload = |payload: &[u8]| {
             let body = || Body::new(payload);
             let reply = || MemberReply { from: text(), name: text(), body: body() };

@@ -6,15 +6,14 @@ use peerchannel::MeshStats;
 use peerchannel::diagnostics::SealingStats;
 use peerchannel::store::StoreStats;
 use serde::Serialize;
-use serde_json::Value;
 
-use super::Line;
+use super::{Line, Reference};
 
 /// The fields of a `stats` event.
 #[derive(Debug, Serialize)]
 pub(crate) struct StatsLine {
     #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
-    pub(crate) reference: Option<Value>,
+    pub(crate) reference: Option<Reference>,
     neighbors: u64,
     members: u64,
     published: u64,
@@ -99,7 +98,7 @@ struct StoreFields {
 
 impl Line {
     /// Builds the reply to `stats`.
-    pub(crate) fn stats(reference: Option<Value>, stats: &MeshStats) -> Self {
+    pub(crate) fn stats(reference: Option<Reference>, stats: &MeshStats) -> Self {
         let mesh = stats.mesh;
         Self::Stats(Box::new(StatsLine {
             reference,

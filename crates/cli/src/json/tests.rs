@@ -9,7 +9,7 @@ fn lines_serialize_with_documented_field_names() {
     let check = |line: Line, json: &str| assert_eq!(line.text(), json);
     check(Line::Online, r#"{"event":"online"}"#);
     check(
-        Line::error(Some(Value::from("r")), "malformed", &"no\nway"),
+        Line::error(Some(Reference::new(&"r".into())), "malformed", &"no\nway"),
         r#"{"event":"error","ref":"r","error":"malformed","reason":"malformed","code":"malformed","detail":"no\nway"}"#,
     );
     check(

@@ -205,6 +205,18 @@ fn every_command_with_a_reference_is_answered() {
 }
 
 #[test]
+fn reference_of_any_size_is_echoed() {
+    let place = Place::open();
+    let (mut node, _) = pair(&place);
+    for count in [2000, 70_000] {
+        let reference = json!({ "batch": vec![7; count] });
+        let mark = node.mark();
+        node.send(&json!({ "cmd": "bans", "ref": reference }));
+        assert_eq!(node.wait_from(mark, "bans", ONLINE, |_| true).event["ref"], reference);
+    }
+}
+
+#[test]
 fn direct_message_is_acked_and_reaches_only_recipient() {
     let place = Place::open();
     let (mut ann, bob) = pair(&place);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use peerchannel::channel::Headers;
 use peerchannel::error::MissingRight;
 use peerchannel::{ChannelName, Channels, Mesh, NodeId};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::filter::Rule;
 use super::permissions::PermissionCommand;
@@ -16,13 +16,14 @@ use crate::commands::subscribe::Start;
 use crate::group_action::GroupAction;
 use crate::group_options::GroupOptions;
 use crate::job_result::JobResult;
+use crate::json::Reference;
 use crate::printable::abridged;
 
 /// A command with its optional correlation id.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Request {
     /// The command's `ref`, echoed in every reply.
-    pub(super) reference: Option<Value>,
+    pub(super) reference: Option<Reference>,
     pub(super) command: Command,
 }
 
@@ -128,7 +129,7 @@ pub(super) enum Recipients {
 /// An input line that is not a valid command.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Malformed {
-    pub(super) reference: Option<Value>,
+    pub(super) reference: Option<Reference>,
     pub(super) detail: String,
 }
 
@@ -136,11 +137,7 @@ impl Request {
     /// Parses a line.
     pub(super) fn parse(line: &[u8]) -> Result<Self, Malformed> {
         let unanswerable = |detail: String| Malformed { reference: None, detail: abridged(&detail) };
-        size::check_line(line).map_err(unanswerable)?;
-        let mut object: Map<String, Value> = serde_json::from_slice(line)
-            .map_err(|error| unanswerable(format!("not a JSON object: {error}")))?;
-        let reference = object.remove("ref");
-        reference.iter().try_for_each(size::check_reference).map_err(unanswerable)?;
+        let (object, reference) = size::parse_line(line).map_err(unanswerable)?;
         let parsed = if object.contains_key("cmd") {
             written::parse(Value::Object(object))
         } else {
@@ -229,7 +226,7 @@ mod tests {
             parse(r#"{"cmd":"stats","ref":[1,{"a":null}]}"#).unwrap().reference,
             Some(serde_json::json!([1, {"a": null}]))
         );
-        assert_eq!(parse(r#"{"cmd":"fly","ref":7}"#).unwrap_err().reference, Some(Value::from(7)));
+        assert_eq!(parse(r#"{"cmd":"fly","ref":7}"#).unwrap_err().reference, Some(Reference::new(&7.into())));
     }
 
     #[test]

@@ -2,9 +2,8 @@
 
 use peerchannel::Mesh;
 use peerchannel::security::{Invitee, Rights};
-use serde_json::Value;
 
-use crate::json::{Line, PermissionLine, PermissionReply, RosterLine};
+use crate::json::{Line, PermissionLine, PermissionReply, Reference, RosterLine};
 use crate::output::Lines;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -20,7 +19,7 @@ pub(super) enum PermissionCommand {
 
 impl PermissionCommand {
     /// Runs the command, and returns its last line. An invitation first writes its ticket to `lines`.
-    pub(super) async fn run(self, mesh: Mesh, lines: Lines, reference: Option<Value>) -> String {
+    pub(super) async fn run(self, mesh: Mesh, lines: Lines, reference: Option<Reference>) -> String {
         let line = |reply| PermissionLine { reply, reference: reference.clone() }.text();
         let error = |cmd, code, error: &dyn std::fmt::Display| {
             Line::error(reference.clone(), cmd, error).with_code(code).text()

@@ -1,12 +1,11 @@
 //! The publisher task of `node --json`: publishes in command order, subject to the mesh's backpressure.
 
 use peerchannel::{Channel, DeliveryError, Mesh, PublishError, Published};
-use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::command::{Copies, Publish, PublishLane};
-use crate::json::{Line, publish_error_word};
+use crate::json::{Line, Reference, publish_error_word};
 use crate::output::{Closed, Lines};
 
 /// Capacity of the publish queue. It is small because each entry may hold a maximum-size message.
@@ -20,7 +19,7 @@ const RECEIPTS_MAX: usize = 8192;
 #[derive(Debug)]
 pub(super) struct PublishRequest {
     pub(super) message: Publish,
-    pub(super) reference: Option<Value>,
+    pub(super) reference: Option<Reference>,
 }
 
 /// Spawns the publisher task, which ends when the sender is dropped. It returns the tasks that still wait for
@@ -87,7 +86,7 @@ async fn execute(
 /// stops the node if stdout is closed.
 #[derive(Clone)]
 struct Receipt {
-    reference: Option<Value>,
+    reference: Option<Reference>,
     channel: String,
     published: Published,
     lines: Lines,

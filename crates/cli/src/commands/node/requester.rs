@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use peerchannel::{Left, MemberInfo, MemberStatus, Mesh, NodeId, Replies, Reply, RequestError};
-use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
 use super::command::{OutgoingRequest, Recipients};
 use crate::args::duration_text;
-use crate::json::{Body, Line, MemberFailure, MemberReply, RequestLine, request_reason_word};
+use crate::json::{Body, Line, MemberFailure, MemberReply, Reference, RequestLine, request_reason_word};
 
 /// Why a request has no reply.
 enum Unanswered {
@@ -26,7 +25,7 @@ impl<E: Into<RequestError>> From<E> for Unanswered {
 }
 
 /// Sends a request, and returns the line that reports its outcome. Dropping the future cancels the request.
-pub(super) async fn send(mesh: Mesh, request: OutgoingRequest, reference: Option<Value>) -> String {
+pub(super) async fn send(mesh: Mesh, request: OutgoingRequest, reference: Option<Reference>) -> String {
     let (reason, detail) = match exchange(&mesh, request, reference.clone()).await {
         Ok(line) => return line.text(),
         Err(Unanswered::Request(error)) => {
@@ -49,7 +48,7 @@ pub(super) async fn send(mesh: Mesh, request: OutgoingRequest, reference: Option
 async fn exchange(
     mesh: &Mesh,
     request: OutgoingRequest,
-    reference: Option<Value>,
+    reference: Option<Reference>,
 ) -> Result<RequestLine, Unanswered> {
     let OutgoingRequest { channel, payload, recipients, within } = request;
     let channel = mesh.channel(channel.as_str());
@@ -112,7 +111,7 @@ async fn known_members(mesh: &Mesh) -> Vec<MemberInfo> {
     mesh.members().await.unwrap_or_default()
 }
 
-fn replies_line(reference: Option<Value>, outcome: &Replies, members: &[MemberInfo]) -> RequestLine {
+fn replies_line(reference: Option<Reference>, outcome: &Replies, members: &[MemberInfo]) -> RequestLine {
     let failure = |(from, error): &(NodeId, RequestError)| MemberFailure {
         from: from.to_string(),
         name: name_of(*from, members),

@@ -11,11 +11,10 @@ use std::task::{Context, Poll};
 
 use peerchannel::error::ReplyError;
 use peerchannel::{ChannelName, IncomingRequest, Mesh, Requests};
-use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use crate::json::{Line, RequestLine};
+use crate::json::{Line, Reference, RequestLine};
 use crate::output::{Closed, Lines};
 
 /// Maximum number of served channels (a guess).
@@ -25,7 +24,7 @@ const CHANNELS_MAX: usize = 256;
 #[derive(Debug)]
 struct Answer {
     result: Result<Vec<u8>, String>,
-    reference: Option<Value>,
+    reference: Option<Reference>,
 }
 
 #[derive(Debug)]
@@ -109,7 +108,7 @@ impl Responder {
         &mut self,
         number: u64,
         result: Result<Vec<u8>, String>,
-        reference: Option<Value>,
+        reference: Option<Reference>,
     ) -> Result<(), Closed> {
         let answer = Answer { result, reference };
         let unsent = match self.unanswered.remove(&number) {

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use peerchannel::Mesh;
 use peerchannel_work::{Consumer, ConsumerEvent, GroupError, Job};
-use serde_json::Value;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -18,7 +17,7 @@ use crate::failure::Failure;
 use crate::group_action::GroupAction;
 use crate::group_options::GroupOptions;
 use crate::job_result::JobResult;
-use crate::json::{GroupLine, Line};
+use crate::json::{GroupLine, Line, Reference};
 use crate::output::Lines;
 
 /// Maximum number of workers (a guess).
@@ -58,7 +57,7 @@ impl Workers {
         &mut self,
         mesh: &Mesh,
         group: GroupOptions,
-        reference: Option<Value>,
+        reference: Option<Reference>,
     ) -> Result<(), Box<Line>> {
         self.remove_ended();
         if self.tasks.len() >= WORKERS_MAX {
@@ -144,7 +143,7 @@ impl Unsaved {
 }
 
 /// Returns the line that answers the `groups` command.
-pub(super) async fn list_groups(mesh: Mesh, backlog_max: u64, reference: Option<Value>) -> String {
+pub(super) async fn list_groups(mesh: Mesh, backlog_max: u64, reference: Option<Reference>) -> String {
     match peerchannel_work::groups(&mesh, backlog_max).await {
         Ok(groups) => GroupLine::groups(reference, groups).text(),
         Err(error @ GroupError::Left) => Line::error(reference, "left", &error).text(),
@@ -153,7 +152,7 @@ pub(super) async fn list_groups(mesh: Mesh, backlog_max: u64, reference: Option<
 }
 
 /// Returns the line that answers the `group` command.
-pub(super) async fn manage_group(mesh: Mesh, action: GroupAction, reference: Option<Value>) -> String {
+pub(super) async fn manage_group(mesh: Mesh, action: GroupAction, reference: Option<Reference>) -> String {
     match action.run(&mesh).await {
         Ok(answer) => GroupLine::answer(reference, &action, answer).text(),
         Err(error @ GroupError::Left) => Line::error(reference, "left", &error).text(),
@@ -161,7 +160,7 @@ pub(super) async fn manage_group(mesh: Mesh, action: GroupAction, reference: Opt
     }
 }
 
-fn error_line(reference: Option<Value>, command: &'static str, error: &GroupError) -> Line {
+fn error_line(reference: Option<Reference>, command: &'static str, error: &GroupError) -> Line {
     let reason = if matches!(error, GroupError::Forbidden(_)) { "forbidden" } else { command };
     Line::error_because(reference, command, reason, error).with_code(error.code())
 }
@@ -196,7 +195,7 @@ impl Worker {
     /// Reports jobs until the worker is stopped, and then closes it.
     async fn run(
         mut self,
-        reference: Option<Value>,
+        reference: Option<Reference>,
         mut stopped: oneshot::Receiver<()>,
         mut is_leaving: watch::Receiver<bool>,
     ) -> Unsaved {

@@ -1,18 +1,54 @@
-//! Limits on the number of JSON values in a command. A parsed value takes up to a hundred times its bytes in the line.
+//! The limit on the number of JSON values in a command. A parsed value takes up to a hundred times its bytes in the line.
 
-use serde_json::Value;
+use std::collections::BTreeMap;
 
-/// Maximum number of values in a command. It fits the longest list of names or dead letters.
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use serde_json::{Map, Value};
+
+use crate::json::Reference;
+
+/// Maximum number of values in a command, apart from its `ref`. It fits the longest list of names or dead letters.
 const VALUES_MAX: usize = 65_536;
 
-/// Maximum number of values in a `ref`, which is kept until the command is answered (a guess).
-const REFERENCE_VALUES_MAX: usize = 1024;
+/// The fields of a command, and its `ref`.
+type Parsed = (Map<String, Value>, Option<Reference>);
 
-/// Checks a line before it is parsed.
-pub(super) fn check_line(line: &[u8]) -> Result<(), String> {
+#[derive(Deserialize)]
+struct WithReference {
+    #[serde(rename = "ref")]
+    reference: Reference,
+}
+
+/// Parses a line, unless it has too many values.
+pub(super) fn parse_line(line: &[u8]) -> Result<Parsed, String> {
+    let malformed = |error: serde_json::Error| format!("not a JSON object: {error}");
+    let values = count_values(line);
+    if values <= VALUES_MAX {
+        let mut object: Map<String, Value> = serde_json::from_slice(line).map_err(malformed)?;
+        let reference = object.remove("ref").as_ref().map(Reference::new);
+        return Ok((object, reference));
+    }
+    match serde_json::from_slice(line) {
+        Ok(WithReference { reference })
+            if values <= VALUES_MAX + count_values(reference.text().as_bytes()) =>
+        {
+            Ok((parse_without_reference(line).map_err(malformed)?, Some(reference)))
+        }
+        _ => Err(format!("a command is limited to {VALUES_MAX} JSON values")),
+    }
+}
+
+fn parse_without_reference(line: &[u8]) -> serde_json::Result<Map<String, Value>> {
+    let mut fields: BTreeMap<String, &RawValue> = serde_json::from_slice(line)?;
+    fields.remove("ref");
+    fields.into_iter().map(|(name, text)| Ok((name, serde_json::from_str(text.get())?))).collect()
+}
+
+fn count_values(text: &[u8]) -> usize {
     let mut values = 0;
     let mut is_in_string = false;
-    let mut bytes = line.iter();
+    let mut bytes = text.iter();
     while let Some(byte) = bytes.next() {
         match byte {
             b'"' => is_in_string = !is_in_string,
@@ -22,47 +58,30 @@ pub(super) fn check_line(line: &[u8]) -> Result<(), String> {
             _ => {}
         }
     }
-    if values > VALUES_MAX {
-        Err(format!("a command is limited to {VALUES_MAX} JSON values"))
-    } else {
-        Ok(())
-    }
-}
-
-pub(super) fn check_reference(reference: &Value) -> Result<(), String> {
-    if count(reference) > REFERENCE_VALUES_MAX {
-        return Err(format!(
-            "a `ref` is limited to {REFERENCE_VALUES_MAX} JSON values: use a number or a string"
-        ));
-    }
-    Ok(())
-}
-
-/// The parser limits the depth of nesting.
-fn count(value: &Value) -> usize {
-    match value {
-        Value::Array(items) => 1 + items.iter().map(count).sum::<usize>(),
-        Value::Object(fields) => 1 + fields.values().map(count).sum::<usize>(),
-        _ => 1,
-    }
+    values
 }
 
 #[cfg(test)]
 mod tests {
     use crate::commands::node::command::Request;
 
-    fn fault(reference: &str) -> Option<String> {
-        let line = format!(r#"{{"cmd":"stats","ref":{reference}}}"#);
+    fn fault(field: &str, value: &str) -> Option<String> {
+        let line = format!(r#"{{"cmd":"stats","{field}":{value}}}"#);
         Request::parse(line.as_bytes()).err().map(|malformed| malformed.detail)
     }
 
     #[test]
-    fn many_small_values_are_refused_but_a_long_string_is_not() {
-        let objects = |count| format!("[{}1]", r#"{"a":0},"#.repeat(count));
-        assert_eq!(fault(&objects(500)), None);
-        assert!(fault(&objects(600)).unwrap().contains("`ref` is limited"));
-        assert!(fault(&objects(40_000)).unwrap().contains("a command is limited"));
-        assert_eq!(fault(&format!(r#""\"{}""#, "[{,".repeat(40_000))), None);
+    fn many_small_values_are_refused_except_in_a_reference() {
+        let objects = format!("[{}1]", r#"{"a":0},"#.repeat(40_000));
+        assert_eq!(fault("ref", &objects), None);
+        assert!(fault("other", &objects).unwrap().contains("a command is limited"));
+        assert!(fault("other", &format!(r#"{objects},"ref":1"#)).unwrap().contains("a command is limited"));
+    }
+
+    #[test]
+    fn long_string_is_one_value() {
+        let string = format!(r#""\"{}""#, "[{,".repeat(40_000));
+        assert!(fault("other", &string).unwrap().contains("unknown field"));
     }
 
     #[test]
