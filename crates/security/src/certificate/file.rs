@@ -4,7 +4,8 @@
 //! revoked members would be admitted. This module therefore checks that every line is either part of a block
 //! or explanatory text. It uses `rustls-pki-types` only to decode single blocks.
 
-use std::{fmt, io};
+use std::fmt;
+use std::io::{self, Read};
 
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
@@ -14,8 +15,15 @@ use zeroize::Zeroizing;
 
 use super::{CertificateError, encrypted};
 
-/// Maximum size of a file in bytes. It fits a CRL with a million entries.
+/// Maximum size in bytes of a file that does not begin like PEM or a large DER object, such as a device that is given by
+/// mistake. It fits a CRL with a million entries.
 const FILE_BYTES_MAX: usize = 64 << 20;
+
+/// The number of bytes in which the first PEM block is looked for. It fits the text that OpenSSL prints before one.
+const START_BYTES: usize = 16 << 10;
+
+/// The start of a DER `SEQUENCE` whose length takes four bytes, so that it has at least 16 MiB.
+const LARGE_DER: [u8; 2] = [0x30, 0x84];
 
 const BEGIN: &str = "-----BEGIN ";
 const DASHES: &str = "-----";
@@ -40,10 +48,13 @@ pub struct X509File {
 }
 
 impl X509File {
-    /// Reads the bytes of such a file, or of its passphrase, up to a limit. Blocks.
+    /// Reads the bytes of such a file, or of its passphrase. Only PEM and DER can have any size. Blocks.
     #[doc(hidden)]
-    pub fn read_bytes(source: impl io::Read) -> io::Result<Zeroizing<Vec<u8>>> {
-        crate::text::read_bytes(source, FILE_BYTES_MAX)
+    pub fn read_bytes(mut source: impl Read) -> io::Result<Zeroizing<Vec<u8>>> {
+        let start = crate::text::read_bytes(source.by_ref().take(START_BYTES as u64), START_BYTES)?;
+        let is_pem = start.windows(BEGIN.len()).any(|window| window == BEGIN.as_bytes());
+        let limit = if is_pem || start.starts_with(&LARGE_DER) { usize::MAX } else { FILE_BYTES_MAX };
+        crate::text::read_bytes(start.as_slice().chain(source), limit)
     }
 
     /// Parses concatenated DER objects, or concatenated PEM files in any mix of UTF-8 and UTF-16. Byte order
@@ -263,4 +274,20 @@ fn is_explanatory(line: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || b"+/".contains(&byte))
         && !line.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'=');
     !line.contains(DER_X500_OID) && (line.starts_with('#') || !(is_boundary || is_base64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_pem_and_der_may_exceed_the_size_limit() {
+        let read = |start: &[u8]| {
+            let rest = io::repeat(b'A').take(FILE_BYTES_MAX as u64);
+            X509File::read_bytes(start.chain(rest)).ok().map(|bytes| bytes.len() - start.len())
+        };
+        assert_eq!(read(b"# revoked\n-----BEGIN X509 CRL-----\n"), Some(FILE_BYTES_MAX));
+        assert_eq!(read(&LARGE_DER), Some(FILE_BYTES_MAX));
+        assert_eq!(read(b"a log"), None);
+    }
 }
