@@ -1,8 +1,8 @@
 //! Handling of shutdown signals.
 //!
-//! On Unix they are SIGINT, SIGTERM and SIGHUP. SIGHUP is ignored under `nohup`, and stops a systemd service or a
-//! listener with a `mosquitto.conf` only if its terminal has closed. On Windows they are Ctrl-C, Ctrl-Break, a closed
-//! console, a shutdown, and a stop of the service.
+//! On Unix they are SIGINT, SIGTERM and SIGHUP. SIGHUP is ignored under `nohup`, and stops an MQTT listener or a
+//! systemd service only if its terminal has closed. On Windows they are Ctrl-C, Ctrl-Break, a closed console, a
+//! shutdown, and a stop of the service.
 
 use std::io;
 use std::sync::Arc;
@@ -57,7 +57,7 @@ impl Stop {
     }
 
     /// Makes SIGHUP stop the process only if its terminal has closed. Log rotation and certificate hooks send that
-    /// signal to ask Mosquitto to read its files again.
+    /// signal to ask a broker to read its files again.
     pub(crate) fn survive_reload_signal(&self) {
         self.survives_reload.store(true, Ordering::Relaxed);
     }

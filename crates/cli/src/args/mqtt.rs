@@ -91,8 +91,6 @@ pub(crate) struct MqttOptions {
 pub(crate) struct MqttPlan {
     pub(crate) options: BrokerOptions,
     pub(crate) conf: MosquittoConf,
-    /// Whether `conf` comes from a file.
-    pub(crate) replaces_mosquitto: bool,
 }
 
 impl MqttOptions {
@@ -169,11 +167,10 @@ impl MqttOptions {
         if self.mqtt_proxy_protocol {
             options = options.proxy_protocol();
         }
-        let replaces_mosquitto = conf.is_some();
         let conf = conf.unwrap_or_default();
         options = options.mosquitto_conf(conf.clone());
         match options.validate() {
-            Ok(()) => Ok(Some(MqttPlan { options, conf, replaces_mosquitto })),
+            Ok(()) => Ok(Some(MqttPlan { options, conf })),
             Err(error @ StartError::Unauthenticated(_)) => Err(Failure::usage(format!(
                 "{error}: give --mqtt-password-file or --mqtt-client-ca, or else --mqtt-allow-anonymous"
             ))),

@@ -95,9 +95,7 @@ pub(super) fn prepare(
         let bytes = plan.conf.max_message().unwrap_or_default().clamp(MESSAGE_MAX, tuning::MESSAGE_MAX);
         options.tuning.extend(format!("max_message={bytes}").parse::<Tuned>());
     }
-    if plan.replaces_mosquitto {
-        stop.survive_reload_signal();
-    }
+    stop.survive_reload_signal();
     options.tuning.extend("standalone=true".parse::<Tuned>());
     raise_file_limit();
     Ok(())

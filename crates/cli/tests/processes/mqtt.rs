@@ -248,32 +248,20 @@ fn log_has_the_address_from_the_proxy_header() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn sighup_stops_a_listener_unless_it_replaces_mosquitto_and_has_its_terminal() {
+fn sighup_stops_a_listener_only_if_its_terminal_has_closed() {
     // The tests themselves may run under `nohup`, and only GNU's `env` can undo that.
     let has_tools = Command::new("env").args(["--default-signal=HUP", "script", "--version"]).output();
     if !has_tools.is_ok_and(|output| output.status.success()) {
         return skip(
-            "sighup_stops_a_listener_unless_it_replaces_mosquitto_and_has_its_terminal",
+            "sighup_stops_a_listener_only_if_its_terminal_has_closed",
             "GNU env or script is missing",
         );
     }
     let binary = env!("CARGO_BIN_EXE_peerchannel");
-    let start = |args: &str| {
-        let mut command = crate::common::command_of("env".as_ref(), ["--default-signal=HUP", binary]);
-        command.args(args.split(' '));
-        Proc::start("mqtt", command)
-    };
-    let args = "mqtt m --open --json --resolver=none --listen=127.0.0.1:0";
-    let mut plain = start(&format!("{args} --mqtt-listen=127.0.0.1:0"));
-    assert_eq!(ports(&plain).len(), 1);
-    plain.signal("HUP");
-    assert!(plain.wait_end(ONLINE).0.success());
-
-    let place = Place::open();
-    let conf = place.path("mosquitto.conf");
-    std::fs::write(&conf, "listener 0 127.0.0.1\nallow_anonymous true\n").unwrap();
-    let args = format!("{args} --mosquitto-conf={}", conf.display());
-    let listener = start(&args);
+    let args = "mqtt m --open --json --resolver=none --listen=127.0.0.1:0 --mqtt-listen=127.0.0.1:0";
+    let mut command = crate::common::command_of("env".as_ref(), ["--default-signal=HUP", binary]);
+    command.args(args.split(' '));
+    let listener = Proc::start("mqtt", command);
     let address = format!("127.0.0.1:{}", ports(&listener)[0]);
     listener.signal("HUP");
     listener.wait_stderr("SIGHUP changes nothing", ONLINE);
