@@ -59,9 +59,10 @@ usage: cargo xtask COMMAND
   book --update                  write its reference of commands, settings and metrics from the code
   codegen [--check]              compile proto/ into crates/wire/src/generated (or only compare)
   codegen --accept-breaking      the same, and make proto/ the new compatibility baseline
-  compat [api|mesh] [--release VERSION|latest] [--old-binary FILE]
-                                 check against the pinned releases: the Rust, Python and JavaScript API
-                                 (needs cargo-semver-checks) and meshes of old and new binaries;
+  compat [api|mesh] [--language NAME] [--release VERSION|latest] [--old-binary FILE]
+                                 check against the pinned releases: the API of Rust (needs
+                                 cargo-semver-checks), Python, JavaScript, C and .NET, or of one
+                                 --language, and meshes of old and new binaries;
                                  --old-binary uses FILE instead of building a release (default: 0.1.0)
   bench [ROW...] [--quick]       this library beside raw quinn, zenoh and iroh-gossip; a long first
                                  build. `--help` names the options. --check fails on a missed target;
