@@ -54,17 +54,20 @@ async fn job(consumer: &mut Consumer) -> Job {
 impl World {
     /// Starts a mesh whose archive, on host 0, is told to keep only the channel `orders`.
     async fn new() -> Self {
-        let network = Network::new(3, Conditions::default(), |_, _| Duration::from_millis(5));
-        let mut world = Self {
-            network,
+        let mut world = Self::without_archive();
+        world.start_archive().await;
+        world
+    }
+
+    fn without_archive() -> Self {
+        Self {
+            network: Network::new(3, Conditions::default(), |_, _| Duration::from_millis(5)),
             began: (Instant::now(), SystemTime::now()),
             hosts: 0,
             disk: SimulatedDisk::default(),
             archive: None,
             runs: Arc::default(),
-        };
-        world.start_archive().await;
-        world
+        }
     }
 
     async fn start_archive(&mut self) {

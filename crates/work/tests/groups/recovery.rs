@@ -134,6 +134,50 @@ async fn jobs_with_one_attempt_do_not_wait_for_an_archive_that_is_down() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn jobs_with_one_attempt_do_not_wait_for_a_custodian_in_a_mesh_without_an_archive() {
+    let world = World::without_archive();
+    let mesh = world.on_host(0).resolver("none").await.unwrap();
+    let mut consumer = billing(&mesh).attempts(1).join().unwrap();
+    let publisher = world.on_host(1).resolver(format!("static:{}", address(0))).await.unwrap();
+    publisher.wait_online().await.unwrap();
+    sleep(30 * SECOND).await;
+    for number in 0..100 {
+        publisher.channel("orders").publish(number.to_string()).await.unwrap();
+    }
+    publisher.leave().await;
+    job(&mut consumer).await.ack();
+    let began = Instant::now();
+    for _ in 1..100 {
+        job(&mut consumer).await.ack();
+    }
+    assert!(began.elapsed() < 5 * SECOND, "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_that_waits_for_a_checkpoint_keeps_its_attempt_if_its_worker_leaves() {
+    let mut world = World::new().await;
+    let orders = world.join().await.channel("orders");
+    let mut dispatcher = billing(&world.join().await).attempts(1).join().unwrap();
+    orders.publish("0").await.unwrap();
+    let running = job(&mut dispatcher).await;
+    let leaving = world.join().await;
+    let _idle = billing(&leaving).attempts(1).join().unwrap();
+    sleep(10 * SECOND).await;
+
+    world.network.hold(address(0));
+    orders.publish("1").await.unwrap();
+    sleep(SECOND / 10).await;
+    let left = tokio::spawn(async move { leaving.leave_within(SECOND / 10).await });
+    sleep(SECOND).await;
+    world.network.restore(address(0));
+    let _ = left.await.unwrap();
+
+    running.ack();
+    let recalled = job(&mut dispatcher).await;
+    assert_eq!((recalled.text().as_ref(), recalled.attempt), ("1", 1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn failures_before_a_crash_count_and_an_attempt_beside_another_job_does_not() {
     // The number of jobs that the crash interrupts, and the attempts that follow.
     for (interrupted, expected) in [(0, &[3, 4, 5][..]), (1, &[4, 5]), (2, &[4, 5, 6])] {

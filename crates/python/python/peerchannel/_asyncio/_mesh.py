@@ -227,7 +227,8 @@ class Mesh:
     ) -> Consumer:
         """Joins a consumer group as a worker. Each message goes to one of the group's workers.
 
-        A message runs at least once, and again only if it failed or a worker died or was cut off.
+        A message is offered until it is acknowledged or dead-lettered. It runs again only if it
+        failed or a worker died or was cut off.
         Messages with one key run one at a time, in order. During a partition, both sides may run a
         message. Messages and progress outlive the members only if the mesh has an archive.
         A node has one worker per group. Give all workers the same options, except `concurrency`.

@@ -20,11 +20,11 @@ use tokio::time::{Instant, sleep_until, timeout};
 use self::links::Links;
 use self::purges::Purges;
 use self::returns::{Returned, Returns};
-use self::saver::Saver;
+use self::saver::{Save, Saver};
 use self::warnings::Warnings;
 use super::checkpoint::{Checkpoint, Jobs, Place};
 use super::election::Lineup;
-use super::frames::{Frame, Outcome};
+use super::frames::{Frame, Outcome, Report, Verdict};
 use super::link::Duplex;
 use super::position::{Position, unix_ms};
 use super::progress::{CONFIRM_TIMEOUT, Foreign, ProgressLog, Update};
@@ -422,7 +422,7 @@ impl Dispatcher {
                 }
                 self.schedule.set_slots(worker, JOBS_MAX.min(slots as usize));
                 if slots == 0 {
-                    self.saver.release();
+                    self.recall_held_jobs(worker);
                     self.links.outbox(worker).inspect(|outbox| outbox.push(Frame::Drained(true)));
                 }
             }
@@ -436,8 +436,18 @@ impl Dispatcher {
         self.saver.note_change();
     }
 
+    /// Returns the jobs that wait for a checkpoint to the queue. The worker has not seen them, so they keep their attempt.
+    fn recall_held_jobs(&mut self, worker: NodeId) {
+        let Some(outbox) = self.links.outbox(worker) else { return };
+        for job in self.saver.recall(outbox) {
+            let report = Report::result(job.position.into(), job.attempt, Verdict::Release);
+            self.schedule.on_report(self.began.elapsed(), worker, &report);
+        }
+    }
+
     /// Handles the end of a link. A worker that holds jobs keeps them for a lease, in which it can reconnect.
     fn on_link_ended(&mut self, worker: NodeId) {
+        self.recall_held_jobs(worker);
         self.links.close(worker);
         if self.schedule.has_jobs_on(worker) {
             self.schedule.set_slots(worker, 0);
@@ -465,6 +475,7 @@ impl Dispatcher {
         if self.links.is_attached(worker) || self.schedule.has_jobs_on(worker) {
             self.saver.note_change();
         }
+        self.recall_held_jobs(worker);
         self.links.close(worker);
         self.links.stop_expecting(worker);
         self.schedule.remove_worker(self.began.elapsed(), worker);
@@ -565,8 +576,10 @@ impl Dispatcher {
         let Some(checkpoint) = self.checkpoint() else { return self.saver.postpone() };
         self.cursor_bytes = checkpoint.place.cursor.len();
         let records = checkpoint.jobs.finished.len() + checkpoint.jobs.attempts.len();
-        let (saving, bytes) = self.progress.save(checkpoint, self.needs_archive());
-        self.saver.start(Box::pin(saving), self.links.receipts(), bytes, records);
+        let to_archive = self.needs_archive();
+        let (saving, bytes) = self.progress.save(checkpoint, to_archive);
+        let save = Save { saving: Box::pin(saving), receipts: self.links.receipts(), to_archive };
+        self.saver.start(save, bytes, records);
     }
 
     /// Ends the links after their queued jobs, so that the workers can report every assigned job to the next

@@ -40,14 +40,23 @@ pub(super) struct Saver {
     /// When the unsaved changes should be saved, if there are any.
     wanted_at: Option<Instant>,
     not_before: Instant,
-    saving: Option<(Saving, Receipts)>,
+    saving: Option<Save>,
     write_ahead: WriteAhead,
     /// The jobs that are sent once a checkpoint with their start is saved.
     held: Vec<(Arc<Outbox>, Box<JobFrame>)>,
     /// How many of them are in the checkpoint that is being saved.
     recorded: usize,
-    /// Whether the last checkpoint was not saved. Waiting for one before each job would then stall the group.
-    is_failing: bool,
+    /// Whether an archive has stored the last checkpoint. Otherwise, waiting for one before each job would stall
+    /// the group.
+    is_durable: bool,
+}
+
+/// A checkpoint that is being saved.
+pub(super) struct Save {
+    pub(super) saving: Saving,
+    pub(super) receipts: Receipts,
+    /// Whether it counts as saved only once an archive has it.
+    pub(super) to_archive: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -69,7 +78,7 @@ impl Saver {
             write_ahead,
             held: Vec::new(),
             recorded: 0,
-            is_failing: false,
+            is_durable: false,
         }
     }
 
@@ -107,7 +116,7 @@ impl Saver {
         dispatch: Dispatch,
     ) {
         self.wanted_at.get_or_insert(now + START_DELAY);
-        let needs_checkpoint = dispatch == Dispatch::AfterCheckpoint && !self.is_failing;
+        let needs_checkpoint = dispatch == Dispatch::AfterCheckpoint && self.is_durable;
         if self.held.is_empty() && !self.writes_ahead(now) && !needs_checkpoint {
             return outbox.push(Frame::Job(job));
         }
@@ -130,6 +139,13 @@ impl Saver {
         self.release_first(self.held.len());
     }
 
+    /// Takes back the jobs that are held for one worker.
+    pub(super) fn recall(&mut self, outbox: &Arc<Outbox>) -> Vec<JobFrame> {
+        let is_recalled = |(held_for, _): &(Arc<Outbox>, _)| Arc::ptr_eq(held_for, outbox);
+        self.recorded -= self.held.iter().take(self.recorded).filter(|held| is_recalled(held)).count();
+        self.held.extract_if(.., |held| is_recalled(held)).map(|(_, job)| *job).collect()
+    }
+
     /// Returns when the next checkpoint is due.
     pub(super) fn due(&self) -> Option<Instant> {
         if self.saving.is_some() {
@@ -139,12 +155,12 @@ impl Saver {
     }
 
     /// Starts saving `bytes` bytes, for a checkpoint that has `records` records.
-    pub(super) fn start(&mut self, saving: Saving, receipts: Receipts, bytes: usize, records: usize) {
+    pub(super) fn start(&mut self, save: Save, bytes: usize, records: usize) {
         let for_size = Duration::from_millis(bytes as u64 * 1000 / BYTES_PER_SECOND);
         let for_records = INTERVAL_PER_RECORD.saturating_mul(u32::try_from(records).unwrap_or(u32::MAX));
         self.wanted_at = None;
         self.not_before = Instant::now() + for_size.max(for_records).clamp(INTERVAL_MIN, INTERVAL_MAX);
-        self.saving = Some((saving, receipts));
+        self.saving = Some(save);
         self.recorded = self.held.len();
     }
 
@@ -157,13 +173,13 @@ impl Saver {
     /// Waits until the current checkpoint is saved or has failed, and sends the frames that waited for it.
     /// Jobs are sent in both cases, so that the group keeps working without its archives. Cancel safe.
     pub(super) async fn saved(&mut self) -> Result<(), String> {
-        let Some((saving, _)) = &mut self.saving else { return std::future::pending().await };
-        let outcome = saving.await;
+        let Some(save) = &mut self.saving else { return std::future::pending().await };
+        let outcome = (&mut save.saving).await;
+        self.is_durable = outcome.is_ok() && save.to_archive;
         match self.saving.take() {
-            Some((_, receipts)) if outcome.is_ok() => receipts.send(),
+            Some(save) if outcome.is_ok() => save.receipts.send(),
             _ => self.note_change(),
         }
-        self.is_failing = outcome.is_err();
         self.release_first(self.recorded);
         outcome
     }
