@@ -144,7 +144,10 @@ fn test_fresh_seeds() -> Result<(), String> {
     let mut running = Vec::new();
     for (index, (filter, count)) in FRESH_SEEDS.into_iter().enumerate() {
         let mut command = cargo(&["test", "--workspace", "--locked", "--test", "nodes", "--", "--nocapture"]);
-        command.arg("--include-ignored").arg(filter).env("PEERCHANNEL_SEEDS", format!("{first}..{}", first + count));
+        command
+            .arg("--include-ignored")
+            .arg(filter)
+            .env("PEERCHANNEL_SEEDS", format!("{first}..{}", first + count));
         running.push(Background::start(command, &target_dir()?.join(format!("seeds-{index}.log")))?);
     }
     let mut outcome = Ok(());

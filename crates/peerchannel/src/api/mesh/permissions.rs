@@ -230,7 +230,7 @@ impl Mesh {
         }
     }
 
-    /// Returns whether the [roster](Self::roster) is known to list everybody, so that a name that it lacks is no member.
+    /// Returns whether the [roster](Self::roster) lists everybody, provided that the owner's own copy is current.
     ///
     /// That needs a mesh that release 0.4.0 or a later one has created, and in which only the owner may invite. The owner
     /// must be online, and this node must have had a neighbor's copy, for which it waits like `roster`. Cancel safe.
