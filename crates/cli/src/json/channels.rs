@@ -46,6 +46,10 @@ impl ChannelsLine {
 
     #[cfg(test)]
     pub(super) fn sample() -> Self {
-        Self { reference: Some(1.into()), channels: vec![ChannelLine::default()], complete: true }
+        Self {
+            reference: Some(Reference::new(&1.into())),
+            channels: vec![ChannelLine::default()],
+            complete: true,
+        }
     }
 }

@@ -96,6 +96,6 @@ impl PermissionLine {
             PermissionReply::Reinstated { names: Vec::new() },
             PermissionReply::RightsSet { name: text(), rights: text(), changed: true },
         ]
-        .map(|reply| Self { reply, reference: Some(1.into()) })
+        .map(|reply| Self { reply, reference: Some(Reference::new(&1.into())) })
     }
 }

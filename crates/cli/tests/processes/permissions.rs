@@ -104,7 +104,7 @@ fn expelled_guest_stays_out_after_everything_is_killed() {
 }
 
 /// Returns whether a file, or any file below a folder, contains `text`.
-fn holds(path: &std::path::Path, text: &str) -> bool {
+fn holds(path: &Path, text: &str) -> bool {
     match path.read_dir() {
         Ok(mut entries) => entries.any(|entry| holds(&entry.unwrap().path(), text)),
         Err(_) => {

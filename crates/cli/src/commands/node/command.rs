@@ -224,7 +224,7 @@ mod tests {
     fn parser_returns_the_ref_field_even_of_a_malformed_command() {
         assert_eq!(
             parse(r#"{"cmd":"stats","ref":[1,{"a":null}]}"#).unwrap().reference,
-            Some(serde_json::json!([1, {"a": null}]))
+            Some(Reference::new(&serde_json::json!([1, {"a": null}])))
         );
         assert_eq!(parse(r#"{"cmd":"fly","ref":7}"#).unwrap_err().reference, Some(Reference::new(&7.into())));
     }
