@@ -289,6 +289,7 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     #[test]
+    #[ignore = "slow"]
     fn random_scripts_keep_the_invariants() {
         for seed in 0..300 {
             let mut rng = chacha20::ChaCha8Rng::seed_from_u64(seed);

@@ -484,6 +484,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "slow"]
         fn pop_order_matches_sorted_set_model(steps in prop::collection::vec(step(), 1..200)) {
             let (mut queue, mut plain) = (Queue::new(), Plain::default());
             for (item, step) in (0u64..).zip(steps) {

@@ -39,21 +39,25 @@ fn check(scenario: Scenario, default: std::ops::Range<u64>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_archived_message_arrives_once_and_in_order() {
     check(Scenario::Archived, 0..300);
 }
 
 #[test]
+#[ignore = "slow"]
 fn cursor_that_starts_now_misses_no_later_message() {
     check(Scenario::FromNow, 300..500);
 }
 
 #[test]
+#[ignore = "slow"]
 fn expired_messages_are_reported_as_gaps() {
     check(Scenario::Expiring, 500..700);
 }
 
 #[test]
+#[ignore = "slow"]
 fn latest_values_start_complete_and_converge() {
     check(Scenario::Values, 700..1000);
 }

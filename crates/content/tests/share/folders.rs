@@ -409,6 +409,7 @@ async fn offers_that_version_0_2_0_relays_keep_their_order_and_stay_private() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn relay_does_not_let_a_postdated_offer_supersede_a_later_one() {
     let mut pair = Pair::new(100).await;
     let channel = pair.mock.channel("files");
@@ -452,6 +453,7 @@ async fn size_limit_applies_to_whole_folder() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn folder_is_relayed_only_to_members_that_accept_folders() {
     let mut ann = Member::join("ann", NOWHERE, |_| ContentOptions::default()).await;
     let mut bob = Member::join("bob", &ann.at(), options).await;

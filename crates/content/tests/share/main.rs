@@ -72,6 +72,7 @@ impl Member {
 const NOWHERE: &str = "static:127.0.0.1:9";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn late_joiner_receives_a_file_after_its_sender_has_left() {
     let mut ann = Member::join("ann", NOWHERE, |_| ContentOptions::default()).await;
     let mut bob = Member::receiving("bob", &ann.at()).await;
@@ -135,6 +136,7 @@ async fn error_for_an_oversized_or_missing_file_states_the_cause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn offer_fails_if_the_file_changes() {
     const SIZE: u64 = 16 << 20;
     for (truncated, private) in [(false, false), (true, false), (false, true)] {

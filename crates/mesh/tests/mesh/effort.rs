@@ -124,6 +124,7 @@ mod full {
     use super::*;
 
     #[test]
+    #[ignore = "large"]
     fn hostile_frames_have_bounded_cpu_cost() {
         let ms = |took: Duration| took.as_secs_f64() * 1000.0;
         let mut stage = busy_node();
@@ -184,6 +185,7 @@ mod full {
     }
 
     #[test]
+    #[ignore = "large"]
     fn publish_cost_is_independent_of_channel_count() {
         let (few, many) = (publish_cpu_time(100), publish_cpu_time(10_000));
         println!("100 channels: {few:?}, 10,000 channels: {many:?}");

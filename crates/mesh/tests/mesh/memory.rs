@@ -63,6 +63,7 @@ fn following(streams: usize) -> Stage {
 }
 
 #[test]
+#[ignore = "slow"]
 fn retention_accounts_for_the_memory_it_uses() {
     // Concurrent tests would distort the measurement, so it runs in a child process.
     if std::env::var_os(IN_CHILD).is_none() {

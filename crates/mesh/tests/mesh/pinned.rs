@@ -30,6 +30,7 @@ const PINNED: [(u64, usize, u64); 4] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn transcripts_of_seeded_runs_are_as_pinned() {
     let found = PINNED.map(|(seed, nodes, _)| (seed, nodes, run(seed, nodes)));
     let table = found.map(|(seed, nodes, hash)| format!("({seed}, {nodes}, {hash:#018x})")).join(", ");

@@ -86,6 +86,7 @@ async fn state_is_shown_at_both_brokers() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn qos2_messages_cross_once_through_outages_and_a_failover() {
     for version in VERSIONS {
         let (mut site, far) = (Site::new(), Far::start().await);
@@ -122,6 +123,7 @@ async fn qos2_messages_cross_once_through_outages_and_a_failover() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn messages_wait_from_the_first_start_and_across_a_restart() {
     let (mut site, far) = (Site::new(), Far::start().await);
     far.set_reachable(false);

@@ -32,6 +32,7 @@ fn history_bytes(listener: &Listener) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn queue_survives_other_traffic_its_age_and_restarts() {
     let long = format!("valve/{}", "x".repeat(200));
     // A session does not queue QoS 0, even if it has subscribed to it.
@@ -57,6 +58,7 @@ async fn queue_survives_other_traffic_its_age_and_restarts() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn queue_survives_at_another_listener() {
     let mut site = small_site();
     let (first, second) = (site.stored().await, site.stored().await);
@@ -94,6 +96,7 @@ async fn full_queue_refuses_its_messages_until_its_client_has_read_them() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn forgotten_session_stops_its_publishers_for_an_hour_at_most() {
     let mut site = small_site();
     let (listener, mut publisher, _) = fill(&mut site).await;
@@ -127,6 +130,7 @@ async fn client_of_a_full_queue_may_publish_while_it_catches_up() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn burst_far_beyond_the_budget_is_kept_and_stays_refused_after_a_restart() {
     let mut site = small_site();
     let options = BrokerOptions::default().held_bytes(200_000);

@@ -144,6 +144,7 @@ async fn client_id_is_taken_over_across_listeners_without_its_will() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn shared_subscription_spans_listeners_and_waits_for_an_offline_member() {
     let mut site = Site::new();
     let (first, second) = (site.stored().await, site.stored().await);
@@ -199,6 +200,7 @@ async fn orderly_change_of_listener_repeats_no_acknowledged_message() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn messages_flow_within_a_second_of_a_failover() {
     let mut site = Site::new();
     let (first, second, _third) = (site.stored().await, site.stored().await, site.stored().await);

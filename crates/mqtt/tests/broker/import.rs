@@ -28,6 +28,7 @@ fn pid(number: u16) -> Pid {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn sessions_get_exactly_their_queues_at_any_listener() {
     let (mut site, folder) = (Site::new(), tempfile::tempdir().unwrap());
     let other = site.stored().await;

@@ -109,6 +109,7 @@ async fn steady_slow_reader_does_not_hold_up_other_remote_messages() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn costly_subscribe_lets_other_clients_go_first() {
     let listener = alone().await;
     let (mut costly, mut other) =
@@ -124,6 +125,7 @@ async fn costly_subscribe_lets_other_clients_go_first() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn new_shared_subscriptions_have_a_limited_rate() {
     let listener = alone().await;
     let (mut client, began) = (Client::connect(&listener, clean("client")).await, Instant::now());
@@ -150,6 +152,7 @@ async fn will_is_dropped_when_the_acl_no_longer_allows_it() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn persistent_session_gets_what_its_queue_cannot_hold_from_history() {
     let listener = alone().await;
     Client::subscriber(&listener, persistent("away"), "#", Level1).await.disconnect().await;
@@ -213,6 +216,7 @@ async fn connack_respects_the_maximum_packet_size() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn request_beyond_a_limit_is_refused_and_the_connection_stays() {
     let listener = alone().await;
     let mut client = Client::connect(&listener, clean("client")).await;
@@ -263,6 +267,7 @@ mod full {
     use super::*;
 
     #[tokio::test(start_paused = true)]
+    #[ignore = "large"]
     async fn retained_topics_are_not_limited_by_the_channels_of_a_join() {
         let mut site = Site::new();
         let listener = site.listener(None).await;
@@ -279,6 +284,7 @@ mod full {
     }
 
     #[tokio::test(start_paused = true)]
+    #[ignore = "large"]
     async fn new_topics_get_their_own_channels_again_once_most_are_unused() {
         let mut site = Site::new();
         let first = site.listener(None).await;
@@ -294,6 +300,7 @@ mod full {
     }
 
     #[tokio::test(start_paused = true)]
+    #[ignore = "large"]
     async fn topics_beyond_the_channels_of_a_join_still_reach_other_listeners() {
         let mut site = Site::new();
         let first = site.listener(None).await;

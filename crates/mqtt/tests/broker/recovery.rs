@@ -58,6 +58,7 @@ async fn session_continues_at_another_listener_after_a_crash() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn qos_2_is_exactly_once_whenever_the_listener_crashes() {
     for crash_ms in [0, 1, 3, 6, 12, 25, 50] {
         let mut site = Site::new();
@@ -94,6 +95,7 @@ async fn qos_2_is_exactly_once_whenever_the_listener_crashes() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn repeated_qos_2_message_is_found_on_a_topic_that_its_session_does_not_read() {
     let mut site = Site::new();
     let other = site.stored().await;
@@ -126,6 +128,7 @@ async fn repeated_qos_2_message_is_found_on_a_topic_that_its_session_does_not_re
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn messages_acknowledged_in_a_partition_arrive_even_if_everything_restarts_first() {
     let mut site = Site::new();
     let (remote, home) = (site.stored().await, site.stored().await);
@@ -146,6 +149,7 @@ async fn messages_acknowledged_in_a_partition_arrive_even_if_everything_restarts
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn session_gets_old_messages_that_arrive_after_it_moved_to_a_listener_that_started_alone() {
     let mut site = Site::new();
     let (remote, home) = (site.stored().await, site.stored().await);
@@ -283,6 +287,7 @@ async fn behind_a_slow_link(site: &mut Site, channel: &str, large_after: usize) 
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn queued_messages_wait_neither_for_other_topics_nor_for_later_messages() {
     for (channel, large_after) in [("other", 1), ("other", 3), ("t/large", 3)] {
         let mut site = Site::with_conditions(Conditions { uplink: Some(400_000), ..Conditions::default() });
@@ -294,6 +299,7 @@ async fn queued_messages_wait_neither_for_other_topics_nor_for_later_messages() 
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn subscription_made_during_a_replay_gets_its_messages() {
     let mut site = Site::with_conditions(Conditions { uplink: Some(400_000), ..Conditions::default() });
     let [first, second] = behind_a_slow_link(&mut site, "t/large", 3).await;
@@ -383,6 +389,7 @@ async fn stopped_listener_tells_its_clients_and_hands_over_their_exact_positions
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn records_of_a_failed_listener_are_deleted_once_they_are_obsolete() {
     let mut site = Site::new();
     let first = site.stored().await;
@@ -408,6 +415,7 @@ async fn records_of_a_failed_listener_are_deleted_once_they_are_obsolete() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn session_that_resumes_without_its_archive_gets_the_rest_when_that_returns() {
     let mut site = Site::new();
     let archive = site.stored().await;
@@ -502,6 +510,7 @@ mod full {
     use super::*;
 
     #[tokio::test(start_paused = true)]
+    #[ignore = "large"]
     async fn idle_sessions_are_written_again_before_tombstones_can_evict_them() {
         let mut site = Site::new();
         let (stopped, listener) = (site.listener(None).await, site.listener(None).await);

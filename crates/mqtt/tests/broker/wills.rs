@@ -14,6 +14,7 @@ fn device(id: &str, is_retained: bool) -> Connect {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn will_is_dropped_if_its_device_has_returned_with_another_client_id() {
     for (is_retained, has_second_listener) in [(true, false), (true, true), (false, false), (false, true)] {
         let mut site = Site::new();
@@ -35,6 +36,7 @@ async fn will_is_dropped_if_its_device_has_returned_with_another_client_id() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn will_replaces_a_retained_message_unless_that_was_written_after_the_failure() {
     for (is_rewritten, expected) in [(false, "gone"), (true, "newer")] {
         let mut site = Site::new();

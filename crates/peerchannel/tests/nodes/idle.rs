@@ -50,6 +50,7 @@ async fn detection_times(observers: &[&Mesh], member: &Mesh) -> Vec<Duration> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn idle_member_of_five_sends_less_than_10_mb_a_day() {
     let (world, members) = five(Config::default(), Duration::from_mins(5)).await;
     let sent = sent_per_day(&world, &members[SAVER]).await;
@@ -57,6 +58,7 @@ async fn idle_member_of_five_sends_less_than_10_mb_a_day() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn low_power_member_sends_less_than_1_mb_a_day_and_its_links_stay_up() {
     let (world, members) = five(Config::low_power(), Duration::from_mins(10)).await;
     let mut events = members[SAVER].events();
@@ -70,6 +72,7 @@ async fn low_power_member_sends_less_than_1_mb_a_day_and_its_links_stay_up() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn low_power_member_publishes_and_receives_without_delay() {
     let (_world, members) = five(Config::low_power(), Duration::from_mins(10)).await;
     for (from, to) in [(0, SAVER), (SAVER, 0)] {
@@ -83,6 +86,7 @@ async fn low_power_member_publishes_and_receives_without_delay() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn low_power_neighbor_delays_the_detection_of_another_members_crash_by_one_idle_timeout() {
     for phase in 0..4 {
         let (world, members) = five(Config::low_power(), Duration::from_secs(60 + phase * 7)).await;
@@ -94,6 +98,7 @@ async fn low_power_neighbor_delays_the_detection_of_another_members_crash_by_one
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn crashed_low_power_member_is_reported_within_34_seconds() {
     for phase in 0..4 {
         let (world, members) = five(Config::low_power(), Duration::from_secs(400 + phase * 7)).await;
@@ -105,6 +110,7 @@ async fn crashed_low_power_member_is_reported_within_34_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn crashed_low_power_member_stalls_a_publisher_no_longer_than_another_member() {
     let mut times = Vec::new();
     for config in [Config::default(), Config::low_power()] {

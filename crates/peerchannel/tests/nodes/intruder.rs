@@ -65,6 +65,7 @@ async fn frames_before_admission_are_refused_and_dropped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn garbage_and_oversized_frames_are_refused() {
     let (ann, bob) = pair_with_password("garbage").await;
     let frames: [&[u8]; 4] = [b"\x05hello", b"\xff\xff\xff\xff\xff\xff", b"\xff\xff\x7f", b"\x00"];

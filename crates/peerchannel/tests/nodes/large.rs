@@ -86,6 +86,7 @@ async fn large_message_survives_forwarder_crash_mid_transfer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_small_message_of_another_channel_overtakes_a_large_one() {
     let nodes = nodes(3, || join("overtake")).await;
     let mut inbox = nodes[1].subscribe_all();

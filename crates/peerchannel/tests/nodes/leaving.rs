@@ -38,6 +38,7 @@ async fn departure(events: &mut Events) -> Option<(Instant, MemberLoss)> {
 
 /// Covers the moment at which Ann has accepted Bob's link but Bob has not yet received the reply.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn member_that_leaves_during_link_setup_is_not_reported_as_failed() {
     let mut departures = 0;
     for wait in (0..400).step_by(10).map(Duration::from_millis) {

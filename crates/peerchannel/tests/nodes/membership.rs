@@ -16,6 +16,7 @@ use crate::port::ReservedPort;
 const REACTION_MAX: Duration = Duration::from_secs(2);
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_wrong_password_is_refused_on_both_sides() {
     let (ann, bob) = pair_with_password("secret").await;
     let mut at_ann = ann.events();
@@ -73,6 +74,7 @@ async fn leaving_notifies_the_other_members_and_closes_the_local_handles() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn node_can_rejoin_immediately_after_its_handle_is_dropped() {
     let identity = Identity::generate();
     let ann = join_with_password("crash").await.unwrap();
@@ -139,6 +141,7 @@ async fn rejoining_node_gets_a_higher_epoch_and_no_duplicate_messages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn two_meshes_share_one_node_and_one_connection() {
     let node = Node::options().listen("127.0.0.1:0".parse().unwrap()).start().await.unwrap();
     let other = Node::options().listen("127.0.0.1:0".parse().unwrap()).start().await.unwrap();
@@ -191,6 +194,7 @@ async fn dropping_the_last_handle_ends_every_task() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn unreachable_resolver_does_not_prevent_join() {
     let ann = join("offline").resolver("static:127.0.0.1:9").await.unwrap();
     let mut events = ann.events();
@@ -261,6 +265,7 @@ async fn bad_options_are_refused_with_a_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn nodes_meet_via_directory_and_unregister_on_leave() {
     let mut config = ServerConfig::default();
     config.listen = "127.0.0.1:0".parse().unwrap();

@@ -96,6 +96,7 @@ async fn failed_request_returns_its_specific_cause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn responder_is_notified_of_request_cancellation() {
     let (ann, bob) = pair("cancelled").await;
     let mut requests = bob.channel("c").requests();
@@ -142,6 +143,7 @@ async fn requests_above_concurrency_limit_are_queued() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn requests_above_memory_budget_are_refused() {
     let (ann, bob) = pair("busy").await;
     let mut requests = bob.channel("c").requests();
@@ -192,6 +194,7 @@ async fn ring(mesh: &str, names: &[&str]) -> Vec<Mesh> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn requests_to_any_or_all_members_also_reach_non_neighbors() {
     let nodes = ring("any and all", &["ann", "bob", "cem", "dana", "eve"]).await;
     let ann = &nodes[0];

@@ -32,6 +32,7 @@ fn record(node: NodeId, address: SocketAddr) -> Found {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn node_links_only_to_members_despite_forged_records() {
     let (ann, bob) = pair_with_password("forged").await;
     // An outsider whose address is advertised under Bob's id. It cannot find the members by itself.

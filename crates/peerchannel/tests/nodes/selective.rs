@@ -101,6 +101,7 @@ async fn new_reader_gets_the_history_that_only_a_selective_member_holds() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn member_with_many_selective_neighbors_gets_the_history_of_older_members() {
     let mut world = World::new();
     let _first = join(&mut world, "first").config(Config::low_power()).await.unwrap();

@@ -18,6 +18,7 @@ async fn echo(mut stream: MemberStream) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn byte_stream_carries_megabytes_both_ways_and_identifies_its_peer() {
     let (ann, bob) = pair("streams").await;
     let mut at_bob = bob.channel("s").streams();

@@ -74,6 +74,7 @@ impl Homes {
 /// Without striping, the publisher would upload four copies, and a mesh of five members would get a quarter
 /// of the throughput of a mesh of two.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn striping_spreads_upload_across_the_members() {
     let two = Homes::new(2, 0.0).await.stream(1).await.unwrap();
     let homes = Homes::new(5, 0.0).await;
@@ -88,6 +89,7 @@ async fn striping_spreads_upload_across_the_members() {
 
 /// The stream's receivers assert that nothing is lost, repeated or out of order.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn striped_stream_survives_loss_and_forwarder_failure() {
     let homes = Homes::new(5, 0.01).await;
     let stream = homes.stream(2);

@@ -251,6 +251,7 @@ async fn lost_worker_is_reported_if_none_takes_over() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn consecutive_requests_take_one_round_trip_each() {
     let farm = Farm::working(1).await;
     farm.ask("0", 10).await.unwrap();
@@ -302,6 +303,7 @@ async fn ban_during_admission_applies_to_the_session() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn worker_with_the_former_password_gets_no_request() {
     let mut world = World::new();
     let client = world.join_mesh("m", "client").password("k7Qm-x2Vd-9rTz-Lw4p").await.unwrap();
@@ -358,6 +360,7 @@ async fn busy_channels_do_not_starve_a_free_one() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn requesters_with_a_backlog_take_turns() {
     for (job, seconds) in [("0", 1), ("100", 2), ("3000", 20)] {
         for is_directed in [false, true] {

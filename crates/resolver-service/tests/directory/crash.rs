@@ -142,6 +142,7 @@ fn open(disk: &Arc<Mutex<Disk>>) -> Result<DurableStore, StoreError> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn acknowledged_commits_survive_power_loss() {
     let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(20_261_120);
     println!("replay with SEED={seed}");

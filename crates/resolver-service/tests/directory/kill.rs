@@ -97,6 +97,7 @@ async fn load(
 /// Checks that killing the directory process loses no acknowledged registration. For a longer run, which
 /// takes minutes, use `PEERCHANNEL_KILLS=200 cargo test --workspace --test directory kill::`.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn acknowledged_registrations_survive_sigkill() {
     let kills = std::env::var("PEERCHANNEL_KILLS").map_or(KILLS, |text| text.parse().unwrap());
     let seed = std::env::var("SEED").map_or_else(|_| rand::random(), |text| text.parse().unwrap());

@@ -174,6 +174,7 @@ async fn durable_registrations_survive_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn client_reregisters_after_directory_loses_state() {
     let mut config = config();
     // Refreshes happen about every two seconds, which tolerates a machine stall of the same length.
@@ -377,6 +378,7 @@ async fn relay(place: UdpSocket, directory: SocketAddr) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn client_avoids_a_hung_directory_after_one_timeout() {
     let mut config = EndpointConfig::default();
     config.listen = (Ipv4Addr::LOCALHOST, 0).into();

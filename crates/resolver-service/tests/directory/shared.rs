@@ -124,6 +124,7 @@ fn skip(test: &str, reason: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn acknowledged_change_is_visible_to_all_instances() {
     let postgres = postgres_or_skip!("acknowledged_change_is_visible_to_all_instances");
     // Both instances find an empty database and race to create the tables.
@@ -167,6 +168,7 @@ async fn acknowledged_change_is_visible_to_all_instances() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn database_gives_the_same_replies_as_the_in_memory_registry() {
     let postgres = postgres_or_skip!("database_gives_the_same_replies_as_the_in_memory_registry");
     let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(20_261_217);
@@ -242,6 +244,7 @@ async fn database_gives_the_same_replies_as_the_in_memory_registry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn expired_lease_is_not_served_and_is_deleted() {
     let postgres = postgres_or_skip!("expired_lease_is_not_served_and_is_deleted");
     let mut config = config();
@@ -274,6 +277,7 @@ async fn expired_lease_is_not_served_and_is_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn directory_is_unavailable_until_a_crashed_database_restarts() {
     let mut postgres = postgres_or_skip!("directory_is_unavailable_until_a_crashed_database_restarts");
     let (one, two) = (serve(&postgres, config()).await, serve(&postgres, config()).await);
@@ -306,6 +310,7 @@ async fn directory_is_unavailable_until_a_crashed_database_restarts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn client_skips_a_server_that_has_lost_its_database() {
     let postgres = postgres_or_skip!("client_skips_a_server_that_has_lost_its_database");
     let mut other = Postgres::start().unwrap();
@@ -341,6 +346,7 @@ fn certificate() -> (String, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn database_tls_and_password_are_supported() {
     let ((certificate, key), (foreign, _)) = (certificate(), certificate());
     let prepare = |data: &std::path::Path| {

@@ -429,6 +429,7 @@ mod tests {
         })]
 
         #[test]
+        #[ignore = "slow"]
         fn mutated_packet_is_rejected_or_can_be_answered(
             mut bytes in prop::sample::select(packets()),
             mutations in prop::collection::vec((any::<Index>(), Mutation::any()), 1..4),

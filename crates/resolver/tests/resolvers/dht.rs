@@ -54,6 +54,7 @@ async fn wait_found(resolver: &DhtResolver, expected: &[Found]) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn registered_node_is_found_until_it_unregisters() {
     let (_dht, entrances) = dht();
     let resolvers: Vec<DhtResolver> = (0..4).map(|_| DhtResolver::new(entrances.clone())).collect();

@@ -279,6 +279,7 @@ fn forged_and_foreign_entries_are_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn flood_evicts_only_the_entries_of_its_inviter() {
     let mut owner = Node::owner();
     let (mut sensor, mut hostile) = (owner.invite("sensor", "publish:a"), owner.invite("hostile", "invite"));

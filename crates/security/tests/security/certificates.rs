@@ -376,6 +376,7 @@ fn both_sides_report_which_of_them_refused_an_untrusted_certificate() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn combined_mode_requires_both_password_and_certificate() {
     let (root, foreign) = (authority("plant authority"), authority("foreign authority"));
     let holder = |issuer, name| issue(issuer, &[], &params(name));

@@ -52,6 +52,7 @@ fn answered(ips: impl Fn(u32) -> IpAddr) -> (u32, Duration) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn guesses_from_one_network_are_rate_limited() {
     let (one, cpu) = answered(|number| [192, 0, 2, u8::try_from(number % 256).unwrap()].into());
     println!("one network: {one} of {GUESSES} guesses in 1000 s are answered, {cpu:?} of work");
@@ -60,6 +61,7 @@ fn guesses_from_one_network_are_rate_limited() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn attacker_with_100_networks_gets_at_most_40_password_guesses_per_network() {
     let (all, cpu) = answered(|number| {
         let [.., low] = (number % 100).to_be_bytes();

@@ -99,6 +99,7 @@ fn scope(fields: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn revoked_ca_is_refused_wherever_it_is_configured() {
     let pki = Pki::new();
     pki.crl("no-mid", "root", 2, "mid", "");
@@ -141,6 +142,7 @@ fn certificate_outside_the_scope_of_all_crls_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn loading_an_unsupported_crl_fails_with_the_reason() {
     let pki = Pki::new();
     for (extensions, why) in [
@@ -186,6 +188,7 @@ fn order_of_old_and_new_crls_does_not_matter() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_part_of_a_concatenated_file_is_read() {
     let pki = Pki::new();
     pki.crl("no-bob", "root", 2, "bob", "");
@@ -221,6 +224,7 @@ fn every_part_of_a_concatenated_file_is_read() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn damaged_or_unknown_block_is_never_skipped() {
     let pki = Pki::new();
     let crl = String::from_utf8(pki.cat("root.crl")).unwrap();

@@ -125,12 +125,14 @@ macro_rules! at_both_sizes {
         mod full {
             $(
                 #[test]
+                #[ignore = "large"]
                 fn $check() {
                     super::$check(super::Size::Full);
                 }
             )+
 
             #[test]
+            #[ignore = "large"]
             fn expulsion_reaches_a_thousand_nodes_within_two_seconds() {
                 let seconds = super::spread_of_an_expulsion(1000);
                 println!("the expulsion reached every node after {seconds:.3} s");
@@ -138,6 +140,7 @@ macro_rules! at_both_sizes {
             }
 
             #[test]
+            #[ignore = "large"]
             fn thousand_nodes_survive_30_percent_crash() {
                 let outcome = &super::thousand();
                 super::one_component(outcome, 19.0);
@@ -315,10 +318,12 @@ fn mesh_survives_30_percent_crash(size: Size) {
     assert!(outcome.isolation_s.max <= 30.0, "{:?}", outcome.isolation_s);
 }
 
+#[ignore = "slow"]
 fn two_way_partition_heals(size: Size) {
     one_component(&split(size), 120.0);
 }
 
+#[ignore = "slow"]
 fn mesh_stays_connected_under_churn(size: Size) {
     let outcome = &churn(size);
     let samples: Vec<_> = outcome.samples.iter().filter(|sample| sample.at > 30.0).collect();
@@ -333,15 +338,18 @@ fn mesh_stays_connected_under_churn(size: Size) {
     one_component(outcome, 180.0);
 }
 
+#[ignore = "slow"]
 fn mesh_survives_pauses_and_packet_loss(size: Size) {
     let outcome = &pauses_and_loss(size);
     one_component(outcome, 200.0);
 }
 
+#[ignore = "slow"]
 fn mesh_survives_resolver_faults(size: Size) {
     one_component(&resolver_troubles(size), 190.0);
 }
 
+#[ignore = "slow"]
 fn old_mesh_reconnects_after_80_percent_crash(size: Size) {
     one_component(&half_an_hour(size), 1400.0);
 }

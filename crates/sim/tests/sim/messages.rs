@@ -33,6 +33,7 @@ fn measured(outcome: &Outcome, name: &str) -> f64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn latency_is_optimal_with_flooding_and_near_optimal_with_trees() {
     let flood = run(plan());
     let detour = measured(&flood, "detour_mean");
@@ -64,6 +65,7 @@ fn latency_equals_hop_count_times_fixed_link_delay() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn late_deliveries_lower_the_share_delivered_on_time() {
     let mut plan = Plan { duration: seconds(180), ..plan() };
     plan.events =

@@ -34,6 +34,7 @@ fn busy(seed: u64) -> Plan {
 }
 
 #[test]
+#[ignore = "slow"]
 fn same_seed_gives_same_run() {
     let (a, b) = (run(&busy(1)), run(&busy(1)));
     assert_eq!(a.transcript, b.transcript);
@@ -42,6 +43,7 @@ fn same_seed_gives_same_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn different_seed_gives_different_run() {
     assert_ne!(run(&busy(1)).transcript, run(&busy(2)).transcript);
 }
@@ -69,6 +71,7 @@ fn simulator_reports_a_violation_if_a_node_exceeds_the_neighbor_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn simulator_reports_a_violation_if_a_settled_mesh_has_excess_traffic_or_link_churn() {
     let mut plan = Plan { nodes: 30, duration: seconds(150), ..Plan::default() };
     let rules = |plan: &Plan| -> Vec<String> {

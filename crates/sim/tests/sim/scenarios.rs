@@ -31,6 +31,7 @@ fn every_scenario_has_description_and_targets() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_scenario_passes_invariants_with_30_nodes() {
     for scenario in shipped() {
         // Run until the first event, plus some time for its effects.

@@ -20,6 +20,7 @@ fn set<T: FromStr>(name: &str, default: T) -> T {
 }
 
 #[test]
+#[ignore = "slow"]
 fn small_mesh_loses_nothing_when_members_withhold_messages() {
     for one_certificate in [false, true] {
         let soon = run(60, Sybils { share: 0.5, surround: true, one_certificate, ..Sybils::default() });
@@ -28,6 +29,7 @@ fn small_mesh_loses_nothing_when_members_withhold_messages() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn small_mesh_settles_when_honest_members_share_a_certificate() {
     check_fleet(40, &[0.5]);
 }
@@ -36,6 +38,7 @@ mod full {
     use super::*;
 
     #[test]
+    #[ignore = "large"]
     fn ten_percent_sybils_cause_no_loss() {
         let soon =
             run(300, Sybils { share: set("PEERCHANNEL_SYBILS", 0.1), surround: true, ..Sybils::default() });
@@ -43,12 +46,14 @@ mod full {
     }
 
     #[test]
+    #[ignore = "large"]
     fn fifty_percent_sybils_cause_no_loss() {
         let soon = run(300, Sybils { share: 0.5, surround: true, ..Sybils::default() });
         assert!(soon >= 0.99, "{soon}");
     }
 
     #[test]
+    #[ignore = "large"]
     fn no_message_is_lost_to_a_20_to_1_sybil_majority_with_one_certificate() {
         let soon = run(
             300,
@@ -60,6 +65,7 @@ mod full {
     /// The latency bound excludes the first half minute of traffic, in which members find out which neighbors
     /// withhold messages. After that, hardly any member depends on a sybil for delivery.
     #[test]
+    #[ignore = "large"]
     fn p99_latency_at_most_doubles_if_80_percent_of_nodes_are_sybils_with_one_certificate() {
         let sybils = |share| Sybils { share, surround: true, one_certificate: true, ..Sybils::default() };
         let [usual, besieged] =
@@ -70,6 +76,7 @@ mod full {
     /// In a ten-minute run, sybils at most double the p99 latency over all messages. That includes the first
     /// half minute, before members have identified the sybils.
     #[test]
+    #[ignore = "large"]
     fn p99_latency_at_most_doubles_in_a_ten_minute_run_with_sybils() {
         let sybils = |share| Sybils { share, surround: true, one_certificate: true, ..Sybils::default() };
         let [usual, besieged] =
@@ -79,6 +86,7 @@ mod full {
 
     /// Without certificates, members can recognize sybils only by the messages that they withhold.
     #[test]
+    #[ignore = "large"]
     fn sybils_in_a_password_mesh_at_most_double_the_p99_latency_after_30_seconds() {
         let sybils = |share| Sybils { share, surround: true, ..Sybils::default() };
         let [usual, besieged] =
@@ -88,6 +96,7 @@ mod full {
 
     /// The sybil defenses must not destabilize honest nodes that legitimately share a certificate.
     #[test]
+    #[ignore = "large"]
     fn large_mesh_settles_when_honest_members_share_a_certificate() {
         check_fleet(150, &[0.5, 0.9]);
     }

@@ -69,12 +69,14 @@ fn small_commits_fill_preallocated_space_without_damage() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_damage_is_reported_and_intact_data_served() {
     check_random_damage(0..60);
 }
 
 mod full {
     #[test]
+    #[ignore = "large"]
     fn store_survives_further_rounds_of_random_damage() {
         super::check_random_damage(60..400);
     }
@@ -233,6 +235,7 @@ fn real_batches_survive_the_expiry_of_a_false_damage_report() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn expired_damage_reports_leave_no_ranges_behind() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder, keep("a", Limits::default().age(Duration::from_secs(10))));

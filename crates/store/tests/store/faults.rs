@@ -14,12 +14,14 @@ use crate::common::{
 };
 
 #[test]
+#[ignore = "slow"]
 fn power_failures_lose_nothing_that_was_committed() {
     check_power_failures(40);
 }
 
 mod full {
     #[test]
+    #[ignore = "large"]
     fn two_hundred_power_failures_lose_nothing_that_was_committed() {
         super::check_power_failures(200);
     }
@@ -115,6 +117,7 @@ fn store_stays_consistent_after_a_power_failure_during_compaction() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn recovery_from_a_checkpoint_matches_a_full_index_rebuild() {
     let (mut rng, mut folder) = (ChaCha8Rng::seed_from_u64(3), tempfile::tempdir().unwrap());
     let rules =

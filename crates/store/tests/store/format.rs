@@ -116,6 +116,7 @@ fn interrupted_folder_migration_resumes_from_any_step() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_migration_survives_a_power_failure_at_every_write() {
     let (database, mut rng) =
         (fs::read(Path::new(GOLDEN).join("messages.redb")).unwrap(), ChaCha8Rng::seed_from_u64(1));

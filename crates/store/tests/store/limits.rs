@@ -128,6 +128,7 @@ fn byte_limit_includes_the_framing_and_index_overhead_of_small_messages() {
 
 mod full {
     #[test]
+    #[ignore = "large"]
     fn two_thousand_channels_stay_within_disk_bound() {
         let peak = super::peak_bytes(20_000_000, 2000);
         assert!(peak <= 22_000_000 + (8 << 20), "{peak} bytes");

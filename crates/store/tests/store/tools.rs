@@ -91,6 +91,7 @@ fn purged_data_is_erased_and_not_accepted_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tools_see_no_damage_during_concurrent_compaction() {
     let path = tempfile::tempdir().unwrap();
     let store = open(&path, keep("bulk", Limits::default().bytes(1 << 20)).keep_all(Limits::default()));

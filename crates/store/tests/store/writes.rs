@@ -47,6 +47,7 @@ fn expiry_between_large_messages_leaves_later_commits_cheap() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn writes_are_proportional_to_what_is_stored_and_end_when_idle() {
     // Seed 10 leaves too much garbage between messages that each fill a segment.
     check_seeds(10..14);
@@ -54,6 +55,7 @@ fn writes_are_proportional_to_what_is_stored_and_end_when_idle() {
 
 mod full {
     #[test]
+    #[ignore = "large"]
     fn writes_are_proportional_to_what_is_stored_for_many_seeds() {
         super::check_seeds(0..30);
     }

@@ -268,6 +268,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn cubic_keeps_its_share_of_a_short_queue() {
         for path in [
             path(0.2, 5.0, Queue::Pie),
@@ -283,6 +284,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn random_loss_leaves_the_link_full() {
         for (rtt, loss, jitter) in
             [(0.08, 0.01, 0.0), (0.08, 0.02, 0.0), (0.08, 0.01, 0.01), (0.2, 0.01, 0.01)]

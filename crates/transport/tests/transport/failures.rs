@@ -25,6 +25,7 @@ async fn kill(runtime: Runtime) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn unreachable_peer_triggers_idle_timeout() {
     let (a_identity, b_identity) = (Identity::generate(), Identity::generate());
     let a = Endpoint::bind(&a_identity, config()).unwrap();

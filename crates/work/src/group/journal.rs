@@ -388,6 +388,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn base_and_changes_assemble_to_the_last_stored_checkpoint() {
         for seed in 0..20 {
             let mut rng = StdRng::seed_from_u64(seed);

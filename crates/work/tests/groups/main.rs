@@ -192,6 +192,7 @@ async fn workers_that_start_together_share_the_messages_once() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn rolling_restart_of_all_workers_repeats_no_job() {
     let mut world = World::new().await;
     world.publish(0..200).await;

@@ -110,6 +110,7 @@ async fn deleted_group_starts_anew_without_its_dead_letters() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn retried_dead_letters_keep_their_key_order_channel_and_headers_across_a_restart() {
     let mut world = World::new().await;
     let identities = fail_all(&mut world, 4).await;

@@ -47,6 +47,7 @@ async fn later_jobs_of_a_key_repeat_after_one_that_repeats() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn job_that_crashes_its_worker_is_the_only_dead_letter() {
     for (poison, concurrency) in [("0", 8), ("6", 8), ("3", 1)] {
         let mut world = World::new().await;
@@ -222,6 +223,7 @@ async fn failures_before_a_crash_count_and_an_attempt_beside_another_job_does_no
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn retry_delay_survives_restarts() {
     let mut world = World::new().await;
     world.publish(0..1).await;

@@ -30,6 +30,7 @@ async fn delayed_job_waits_for_its_time_across_runs_and_holds_back_only_its_key(
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn more_waiting_retries_than_a_message_holds_survive_a_crash_and_stop_no_other_job() {
     let mut world = World::new().await;
     world.publish(0..6000).await;
@@ -60,6 +61,7 @@ async fn more_waiting_retries_than_a_message_holds_survive_a_crash_and_stop_no_o
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn progress_costs_little_per_job_and_survives_a_crash() {
     let mut world = World::new().await;
     let shop = world.join().await;

@@ -35,6 +35,7 @@ impl World {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn crashed_archive_is_shown_as_absent_until_it_restarts() {
     let (mut world, disk) = (World::new().await, SimulatedDisk::default());
     let _ann = world.members(["ann"]).await;

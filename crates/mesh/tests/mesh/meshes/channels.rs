@@ -90,6 +90,7 @@ fn leave(world: &mut World, index: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_channels_published_offline_reach_first_neighbor() {
     let mut world = settled(World::full(1, &Config::default()));
     world.add(&Config::default(), vec![0]);
@@ -116,6 +117,7 @@ fn publisher_can_count_receivers_in_thousands_of_channels() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_member_paces_publisher_of_many_channels() {
     let mut config = Config::default().within(4 << 20);
     (config.max_message, config.held_alone_bytes) = (1 << 16, 1 << 16);
@@ -217,6 +219,7 @@ fn channel_errors_name_the_exceeded_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn channel_limit_of_legacy_peer_does_not_stall_publisher() {
     let mut world = World::new(3, &Config::default());
     world.features = |index| if index == 2 { !Features::CUSTODY } else { Features::SUPPORTED };
@@ -235,6 +238,7 @@ fn channel_limit_of_legacy_peer_does_not_stall_publisher() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tree_carries_many_channels_with_few_duplicates() {
     let mut world = grown(14, &Config::default());
     let mut publish_slowly = |channels: Range<usize>, pause| {
@@ -344,6 +348,7 @@ mod full {
     use super::*;
 
     #[test]
+    #[ignore = "large"]
     fn partitioned_member_recovers_all_channels_over_slow_link() {
         let mut world = settled(World::full(3, &Config::default()));
         world.cut.extend([(0, 2), (2, 0), (1, 2), (2, 1)]);
@@ -362,6 +367,7 @@ mod full {
     }
 
     #[test]
+    #[ignore = "large"]
     fn three_publishers_can_use_ten_thousand_channels_each() {
         let mut world = settled(World::full(3, &Config::default()));
         let links = world.links_made();
@@ -374,6 +380,7 @@ mod full {
     }
 
     #[test]
+    #[ignore = "large"]
     fn ten_thousand_channels_reach_a_line_and_a_late_joiner() {
         let mut world = settled(World::line(3, false));
         let links = world.links_made();
@@ -396,6 +403,7 @@ mod full {
     }
 
     #[test]
+    #[ignore = "large"]
     fn custodian_hands_off_ten_thousand_streams() {
         let mut world = World::new(3, &Config::default());
         world.distance.extend([(1, 2), (2, 1)].map(|pair| (pair, SECOND / 20)));

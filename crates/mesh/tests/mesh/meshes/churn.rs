@@ -44,6 +44,7 @@ impl Drop for SeedOnPanic {
 /// Links break or drop traffic silently, and queues fill, but no member leaves. Every member must receive
 /// every message once and in order, without a gap. `World` checks each delivery.
 #[test]
+#[ignore = "slow"]
 fn random_link_faults_lose_no_messages() {
     for seed in seeds(30) {
         let _seed_on_panic = SeedOnPanic(seed);

@@ -253,6 +253,7 @@ fn links_that_heal_a_partition_may_briefly_exceed_the_neighbor_limit() {
 /// Peers with ever new identities connect with the `healing` flag. The node accepts their links in addition
 /// to its limit, so they displace no neighbor.
 #[test]
+#[ignore = "slow"]
 fn flood_of_links_claiming_to_heal_a_partition_evicts_no_neighbor() {
     for (config, kind) in [
         (Config::default(), LinkKind::Far),

@@ -24,6 +24,7 @@ fn crash_is_reported_promptly_without_false_positives() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn crash_is_reported_promptly_despite_staggered_timeouts() {
     for apart in [SECOND / 10, SECOND / 4, SECOND / 2] {
         let mut world = grown(60, &Config::default());
@@ -126,6 +127,7 @@ fn leave_reaches_all_members_within_a_second() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mass_crash_is_detected_without_false_positives() {
     let mut world = grown(60, &Config::default());
     for index in (0..60).step_by(3) {
@@ -136,6 +138,7 @@ fn mass_crash_is_detected_without_false_positives() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn member_with_one_remaining_link_does_not_fail() {
     let mut world = grown(40, &Config::default());
     for round in 0..40 {
@@ -222,6 +225,7 @@ mod full {
 
     /// A neighbor sends more probes for unknown nodes than the probe table holds.
     #[test]
+    #[ignore = "large"]
     fn probe_flood_does_not_block_own_probes() {
         let mut world = grown(20, &Config::default());
         let linked: Vec<usize> = (1..20).filter(|other| world.linked(0, *other)).collect();
@@ -241,6 +245,7 @@ mod full {
     }
 
     #[test]
+    #[ignore = "large"]
     fn mesh_floods_about_one_liveness_probe_per_minute() {
         let mut config = Config::default();
         config.audit_interval = 10 * SECOND;

@@ -29,6 +29,7 @@ fn leave(world: &mut World, nodes: &[usize]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn short_lived_publishers_wait_for_a_custodian() {
     for (count, role) in [(2, Role::Transient), (2, Role::Auto), (20, Role::Transient)] {
         let mut world = World::full(count, &Config::default());

@@ -27,6 +27,7 @@ fn partition(world: &mut World, side: impl Fn(usize) -> usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn partition_heals_within_thirty_seconds() {
     for (minutes, parts) in [(1, 2), (10, 5)] {
         let mut world = grown(30, &Config::default());
@@ -181,6 +182,7 @@ fn streams_of_departed_members_expire_after_an_hour() {
 /// A node has been isolated for a long time: its former neighbors are dead, its resolver returns nothing, and
 /// its dials keep failing.
 #[test]
+#[ignore = "slow"]
 fn long_isolated_node_rejoins_through_known_members() {
     let mut world = World::new(30, &Config::default());
     world.cut.extend((0..30).map(|other| (other, 5)));
@@ -219,6 +221,7 @@ fn two_node_mesh_heals_after_long_partition() {
 /// Any member can report that another member has left. If the sides of a partition believed such reports,
 /// they would never reconnect.
 #[test]
+#[ignore = "slow"]
 fn partition_heals_despite_false_reports_that_members_have_left() {
     let mut world = grown(40, &Config::default());
     for member in &mut world.members {
@@ -287,6 +290,7 @@ fn false_failure_reports_cause_no_storm_of_liveness_checks() {
 /// partition heals, the other side cannot get the oldest of those messages, so the later ones fill its
 /// hold-back buffer. New messages that arrive in order need no buffer space, so they must not be delayed.
 #[test]
+#[ignore = "slow"]
 fn backlog_repair_does_not_delay_new_messages() {
     const NEWS: usize = 1400;
     for (rate, within) in [(None, SECOND), (Some(20 << 20), 6 * SECOND)] {

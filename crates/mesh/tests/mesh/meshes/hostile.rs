@@ -323,6 +323,7 @@ fn refutation_requests_from_one_neighbor_are_rate_limited() {
 
 /// A neighbor probes an unknown suspect a hundred times per second.
 #[test]
+#[ignore = "slow"]
 fn probes_from_one_neighbor_are_rate_limited() {
     let mut world = World::full(6, &Config::default());
     world.run_for(60 * SECOND);

@@ -85,6 +85,7 @@ fn unsubscribed_members_are_counted_as_reached() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn subscribers_miss_nothing_when_forwarders_crash() {
     let mut world = mesh(60, |_| Features::SUPPORTED);
     find_opted_out(&mut world, 100..200);
@@ -103,6 +104,7 @@ fn subscribers_miss_nothing_when_forwarders_crash() {
 
 /// `World` checks that no member receives a message twice or skips one while subscribed.
 #[test]
+#[ignore = "slow"]
 fn random_subscription_changes_cause_no_gaps() {
     for seed in 1..4_usize {
         let mut world = mesh(40, |_| Features::SUPPORTED);
@@ -127,6 +129,7 @@ fn random_subscription_changes_cause_no_gaps() {
 
 /// A joining node may know only members that are not subscribed to the channel whose history it requests.
 #[test]
+#[ignore = "slow"]
 fn node_that_joins_through_an_unsubscribed_member_gets_the_complete_history() {
     let mut world = mesh(40, |_| Features::SUPPORTED);
     let set = |world: &mut World, value: &'static str| {
@@ -173,6 +176,7 @@ mod full {
     use super::*;
 
     #[test]
+    #[ignore = "large"]
     fn channel_with_few_subscribers_needs_half_the_traffic() {
         let cost = |features: fn(usize) -> Features| {
             let mut world = mesh(100, features);

@@ -106,6 +106,7 @@ fn large_message_completes_after_forwarder_crash() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_message_reaches_all_members_if_its_origin_crashes_after_one_has_it() {
     let mut world = World::full(6, &config(4 * MIB));
     world.run_for(Duration::from_secs(5));

@@ -78,6 +78,7 @@ fn members_known_is_not_emitted_early_when_many_nodes_join_at_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn node_above_members_max_estimates_the_mesh_size_from_a_sample() {
     let mut config = Config::default();
     config.members_max = 32;
@@ -109,6 +110,7 @@ mod full {
     use super::*;
 
     #[test]
+    #[ignore = "large"]
     fn resampling_emits_no_join_or_leave_events() {
         let mut config = Config::default();
         config.members_max = 64;

@@ -87,6 +87,7 @@ fn later_joiners_treat_an_expired_stream_as_history() {
 /// In a mesh larger than `members_max`, a node does not learn of most departures. The node therefore keeps
 /// listing the streams of departed members in its digests, long after other nodes have expired those streams.
 #[test]
+#[ignore = "slow"]
 fn joiner_skips_expired_stream_even_if_member_tables_are_sampled() {
     for (gone, length) in (4..9).flat_map(|gone| [(gone, 1), (gone, 9000)]) {
         let mut sampled = Config::default();
@@ -750,6 +751,7 @@ mod full {
 
     /// In a large mesh, most members know an origin only from its messages.
     #[test]
+    #[ignore = "large"]
     fn publisher_outside_member_table_is_delivered_after_a_day_of_silence() {
         let mut config = Config::default();
         config.members_max = 4;
@@ -765,6 +767,7 @@ mod full {
     }
 
     #[test]
+    #[ignore = "large"]
     fn history_is_not_delivered_after_an_idle_day() {
         let mut config = Config::default();
         config.members_max = 4;

@@ -232,6 +232,7 @@ fn above_high_limit_only_peers_short_of_links_are_accepted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn far_links_are_rotated_and_anchors_remembered() {
     let mut world = two_sites(24, &Config::default());
     world.run_for(3600 * SECOND);

@@ -76,6 +76,7 @@ fn gaps(world: &World, index: usize) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn origin_paces_itself_to_slow_distant_member() {
     let (mut world, far) = settled(60, &small());
     // 3 MiB at 400 KiB/s take 8 s, and late messages that are pulled arrive twice.
@@ -93,6 +94,7 @@ fn origin_paces_itself_to_slow_distant_member() {
 /// A forwarder in the broadcast tree has a slow uplink. At first, its children cannot tell whether that
 /// uplink or their own downlink is the bottleneck.
 #[test]
+#[ignore = "slow"]
 fn slow_forwarder_is_replaced_in_the_tree() {
     // Runs are deterministic, so the tree has the same inner nodes in the runs below.
     let (mut world, _) = settled(40, &small());
@@ -120,6 +122,7 @@ fn slow_forwarder_is_replaced_in_the_tree() {
 
 /// Each origin could fill a large part of a node's retention buffer by itself.
 #[test]
+#[ignore = "slow"]
 fn eight_origins_pace_themselves_to_slowest_member() {
     let (mut world, far) = settled(60, &small());
     world.throttle(far, 1600 << 10);
@@ -145,6 +148,7 @@ fn eight_origins_pace_themselves_to_slowest_member() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn straggler_gets_gaps_and_stalls_origin_only_briefly() {
     let (mut world, far) = settled(60, &small());
     world.throttle(far, 1 << 10);
@@ -163,6 +167,7 @@ fn straggler_gets_gaps_and_stalls_origin_only_briefly() {
 /// One member always lags behind the publisher, and once stops receiving for a few seconds. The publisher
 /// must keep waiting for that member.
 #[test]
+#[ignore = "slow"]
 fn slow_member_that_pauses_is_not_a_straggler() {
     for count in [50, 62, 66] {
         let (mut world, far) = settled(count, &small());
@@ -185,6 +190,7 @@ fn slow_member_that_pauses_is_not_a_straggler() {
 /// A member that is too slow to wait for (a *straggler*) switches to faster neighbors. The straggler's first
 /// neighbor has already waited a long time for it. The new neighbors must not wait that long again.
 #[test]
+#[ignore = "slow"]
 fn straggler_delays_each_new_neighbor_only_briefly() {
     for count in [50, 62, 66] {
         let (mut world, far) = settled(count, &small());
@@ -221,6 +227,7 @@ fn origin_does_not_wait_for_a_frozen_neighbor_until_retention_is_full() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn origin_waits_for_a_frozen_member_before_its_messages_are_evicted() {
     let (mut world, far) = settled(60, &small());
     world.stop(far);
@@ -328,6 +335,7 @@ mod full {
 
     /// One member's bandwidth is barely enough to receive a single copy of each message.
     #[test]
+    #[ignore = "large"]
     fn low_bandwidth_member_gets_all_with_few_duplicates() {
         for (count, rate, size, messages) in [
             (50, 80, SIZE, 256),

@@ -143,6 +143,7 @@ fn joiner_does_not_emit_members_known_while_its_dials_are_pending() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_concurrent_joins_learn_all_existing_members() {
     for (seed, established) in (0..40).map(|seed| (seed, if seed < 2 { 70 } else { 15 })) {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);

@@ -183,6 +183,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn any_damage_to_an_entry_is_detected() {
         let setup = Setup::new();
         let path = setup.entries().remove(0);

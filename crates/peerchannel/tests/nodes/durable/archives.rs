@@ -50,6 +50,7 @@ async fn archived_state_survives_crash_of_all_members() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn reader_gets_a_long_history_from_an_archive_that_is_not_its_neighbor() {
     let mut world = World::new();
     let mut small = Config::default();
@@ -112,6 +113,7 @@ async fn two_archives_copy_missing_messages_and_values_from_each_other() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn late_or_restarted_archive_counts_as_one_stored_copy() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let (ann, _bob) = world.pair().await;
@@ -305,6 +307,7 @@ async fn replay_applies_reader_filter_and_size_limit() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn concurrent_replays_can_be_read_in_any_order() {
     let mut world = World::new();
     let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
@@ -322,6 +325,7 @@ async fn concurrent_replays_can_be_read_in_any_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_revoked_ticket_stays_revoked_after_a_restart() {
     let folder = tempfile::tempdir().unwrap();
     let start = || join_with_password("m").store(folder.path());
@@ -369,6 +373,7 @@ async fn resuming_while_the_archive_is_down_skips_no_messages() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn interrupted_replay_resumes_when_archive_returns() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();

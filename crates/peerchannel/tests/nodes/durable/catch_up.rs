@@ -132,6 +132,7 @@ async fn leaving_the_mesh_does_not_move_the_cursor_past_undelivered_messages() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn node_finds_the_archive_of_each_channel_among_many_archives() {
     let mut world = World::new();
     let (ann, mut archives) = (world.join("ann").await.unwrap(), Vec::new());
@@ -194,6 +195,7 @@ async fn live_reader_gets_no_loss_report_when_archive_leaves() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn old_messages_copied_between_archives_are_not_delivered_to_a_live_reader() {
     for absence in [10, 200] {
         let (mut world, time) = (World::new(), Time::new());

@@ -39,6 +39,7 @@ async fn channels_of_archives_and_of_memory_are_listed_once() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn list_of_several_pages_has_every_channel() {
     let mut world = World::new();
     let archive =

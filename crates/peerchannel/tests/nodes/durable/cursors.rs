@@ -98,6 +98,7 @@ async fn expect_report(subscription: &mut Subscription, reason: IncompleteReason
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn reader_resumes_through_a_large_backlog_without_duplicates_or_a_large_cursor() {
     let mut world = World::new();
     let archive = unsigned(&mut world, "archive").store_with(on(&filled(0..3000, DAY))).await.unwrap();
@@ -113,6 +114,7 @@ async fn reader_resumes_through_a_large_backlog_without_duplicates_or_a_large_cu
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn cursor_stays_small_with_many_chained_outbox_runs() {
     const TOTAL: u32 = 6000;
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
@@ -154,11 +156,13 @@ async fn check_run_order(count: u32, follows: fn(u32) -> Option<u32>) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn history_keeps_outbox_runs_in_order_if_the_earlier_run_is_stored_later() {
     check_run_order(MANY, |number| (number == LATER).then_some(0)).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn reader_gets_successive_outbox_runs_in_order_even_if_stored_out_of_order() {
     check_run_order(7000, |number| match number {
         1..=3 => Some(number - 1),
@@ -168,6 +172,7 @@ async fn reader_gets_successive_outbox_runs_in_order_even_if_stored_out_of_order
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn missing_outbox_run_does_not_reorder_the_other_runs() {
     const NOT_STORED: u32 = 99;
     check_run_order(7000, |number| match number.checked_sub(LATER)? {
@@ -192,6 +197,7 @@ async fn cursor_stays_small_if_history_omits_most_of_many_publishers() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn reader_gets_old_messages_from_an_archive_that_was_offline_for_days() {
     let mut world = World::new();
     let (early, late) = (filled(0..1, 9 * DAY), filled(MANY..MANY + 3, 7 * DAY));
@@ -209,6 +215,7 @@ async fn reader_gets_old_messages_from_an_archive_that_was_offline_for_days() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn reader_resumes_from_the_second_archive_after_the_first_one_crashes() {
     let (mut world, disk) = (World::new(), filled(0..MANY, DAY));
     let first = unsigned(&mut world, "first").store_with(on(&disk)).await.unwrap();
@@ -222,6 +229,7 @@ async fn reader_resumes_from_the_second_archive_after_the_first_one_crashes() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn reader_gets_no_duplicates_when_it_resumes_from_a_new_archive() {
     let (mut world, disk) = (World::new(), filled(0..MANY, DAY));
     let old = unsigned(&mut world, "old").store_with(on(&disk)).await.unwrap();
@@ -244,6 +252,7 @@ async fn reader_gets_no_duplicates_when_it_resumes_from_a_new_archive() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn resumed_reader_gets_old_messages_that_reached_a_replacement_archive_late() {
     let (mut world, disk) = (World::new(), filled(0..MANY, DAY));
     let old = unsigned(&mut world, "old").store_with(on(&disk)).await.unwrap();

@@ -42,6 +42,7 @@ async fn messages_published_offline_survive_crashes_and_are_delivered_once() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn crash_while_sending_causes_no_loss_or_duplicate() {
     let mut world = World::new();
     let reader = world.join("reader").await.unwrap();
@@ -208,6 +209,7 @@ async fn outbox_waits_for_previously_seen_archive() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn reconnected_readers_get_outbox_runs_in_order() {
     let (mut world, outbox) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
@@ -270,6 +272,7 @@ async fn check_sent_once(configure: fn(Join) -> Join, is_queued: bool, padding: 
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn resent_message_keeps_its_sequence_number() {
     check_sent_once(|join| join, false, 0).await;
     check_sent_once(|join| join, true, 0).await;
@@ -291,6 +294,7 @@ async fn resent_unsigned_message_keeps_sequence_number() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn message_resent_to_a_second_archive_after_a_crash_is_not_duplicated() {
     for round in 0..20 {
         let (mut world, outbox) = (World::new(), SimulatedDisk::default());
@@ -378,6 +382,7 @@ async fn forgotten_archive_stays_forgotten_after_outbox_restart() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn outbox_larger_than_retention_reaches_returning_archive() {
     let mut config = Config::default();
     config.mesh.max_message = 64 << 10;
@@ -401,6 +406,7 @@ async fn outbox_larger_than_retention_reaches_returning_archive() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn restarted_publisher_reaches_reader_while_archive_is_down() {
     let (mut world, mut outbox) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();

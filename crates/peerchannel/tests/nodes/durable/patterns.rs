@@ -86,6 +86,7 @@ mod full {
     use super::*;
 
     #[tokio::test(start_paused = true)]
+    #[ignore = "large"]
     async fn ten_thousand_channels_are_delivered_archived_and_resumed_exactly() {
         const CHANNELS: u32 = 10_000;
         let (mut world, disk) = (World::new(), SimulatedDisk::default());

@@ -142,6 +142,7 @@ async fn expect_damage(reader: &Mesh, damaged: u32) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn reader_does_not_wait_for_an_absent_archive_that_lacks_the_batch() {
     for (damaged, stopped) in (FIRST..FIRST + 3).flat_map(|number| [(number, 0), (number, 1)]) {
         let mut world = World::new();

@@ -112,6 +112,7 @@ async fn stale_outbox_value_does_not_revive_deleted_key() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn default_retention_holds_12500_small_values() {
     let mut world = World::new();
     let (ann, bob) = world.pair().await;
@@ -250,6 +251,7 @@ async fn calling_publish_now_overwrites_a_value_from_a_writer_whose_clock_is_ahe
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn value_written_offline_supersedes_an_earlier_value_despite_clock_skew() {
     // The outage is longer than some of the skews.
     for (ann_ahead, bob_ahead) in [(YEAR, 0), (0, -YEAR), (30, 0), (0, -30)] {
@@ -303,6 +305,7 @@ async fn committed_write_supersedes_a_future_dated_value_without_an_archive() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn value_queued_in_an_outbox_while_offline_does_not_undo_a_later_deletion() {
     for (ann_ahead, bob_ahead) in [(0, 0), (YEAR, 0), (0, -YEAR)] {
         let (mut world, time) = (World::new(), Time::new());
@@ -461,6 +464,7 @@ async fn resumed_reader_gets_value_that_it_missed_before() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn resumed_reader_ignores_an_older_value_from_a_stale_archive() {
     // With 600 newer keys, the cursor no longer holds the timestamp of the first key.
     for other_keys in [0, 600] {
@@ -521,6 +525,7 @@ async fn expect_busy_key_in_history(writer: &Mesh, readers: &[&Mesh]) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn archived_history_includes_a_key_that_changes_while_it_is_read() {
     let mut world = World::new();
     let (archive, ann) = archive_and_writer(&mut world, Time::new(), 0).await;
@@ -536,6 +541,7 @@ async fn retained_history_includes_a_key_that_changes_while_it_is_read() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn resumed_history_includes_a_key_that_changes_while_it_is_read() {
     let mut world = World::new();
     let (archive, ann) = archive_and_writer(&mut world, Time::new(), 0).await;

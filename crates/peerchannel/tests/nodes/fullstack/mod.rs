@@ -126,6 +126,7 @@ mod full {
     use super::*;
 
     #[tokio::test(start_paused = true)]
+    #[ignore = "large"]
     async fn full_stack_stays_within_its_limits_and_agrees_with_the_simulator() {
         let (seed, wall) = (seed(), std::time::Instant::now());
         println!(

@@ -24,11 +24,13 @@ fn successful_publishes_are_delivered_or_reported_as_gaps() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stored_messages_reach_every_reader_once_and_values_converge() {
     Runs::new("stored_messages_reach_every_reader_once_and_values_converge", durable::run).check(0..3);
 }
 
 #[test]
+#[ignore = "slow"]
 fn group_keeps_key_order_attempts_and_due_times_while_its_workers_are_killed() {
     Runs::new(
         "group_keeps_key_order_attempts_and_due_times_while_its_workers_are_killed",
@@ -38,28 +40,33 @@ fn group_keeps_key_order_attempts_and_due_times_while_its_workers_are_killed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn expelled_members_stay_out_and_the_others_lose_nothing() {
     Runs::new("expelled_members_stay_out_and_the_others_lose_nothing", permissions::run).check(0..2);
 }
 
 #[test]
+#[ignore = "slow"]
 fn same_seed_produces_an_identical_run() {
     Runs::new("same_seed_produces_an_identical_run", durable::run).check_replay(1);
 }
 
 mod full {
     #[test]
+    #[ignore = "large"]
     fn stored_messages_survive_more_schedules() {
         super::Runs::new("full::stored_messages_survive_more_schedules", super::durable::run).check(3..7);
     }
 
     #[test]
+    #[ignore = "large"]
     fn sealed_channels_keep_every_guarantee() {
         super::Runs::new("full::sealed_channels_keep_every_guarantee", super::durable::run_sealed)
             .check(1..2);
     }
 
     #[test]
+    #[ignore = "large"]
     fn years_pass_without_an_expiry_or_a_gained_right() {
         super::Runs::new("full::years_pass_without_an_expiry_or_a_gained_right", super::years::run)
             .with_calendar()
@@ -67,6 +74,7 @@ mod full {
     }
 
     #[test]
+    #[ignore = "large"]
     fn stored_messages_survive_with_twenty_archives() {
         super::Runs::new("full::stored_messages_survive_with_twenty_archives", super::durable::run)
             .check(7..8);

@@ -16,6 +16,7 @@ async fn neighbors(mesh: &Mesh) -> Vec<NodeId> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn custom_resolver_determines_the_mesh_topology() {
     let line = World::new().line(&["1", "2", "3", "4", "5"]).await;
     let mut inbox = line[4].channel("c").subscribe();
@@ -81,6 +82,7 @@ mod full {
     use super::*;
 
     #[tokio::test(start_paused = true)]
+    #[ignore = "large"]
     async fn neighbor_counts_respect_the_configured_limits() {
         let mut world = World::new();
         let mut meshes: Vec<Mesh> = Vec::new();

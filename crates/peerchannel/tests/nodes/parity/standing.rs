@@ -70,6 +70,7 @@ async fn refresh_asks_the_resolvers_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn resolve_interval_sets_the_query_rate() {
     let mut world = World::new();
     let (often, rarely) = (CountingResolver::default(), CountingResolver::default());

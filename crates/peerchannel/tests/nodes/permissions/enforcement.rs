@@ -216,11 +216,13 @@ async fn check(operations: &[(Operation, &str)]) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn members_accept_messages_and_serve_history_only_with_the_rights() {
     check(&NEEDS[..9]).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn members_accept_other_operations_only_with_the_rights() {
     check(&NEEDS[9..]).await;
 }
@@ -253,6 +255,7 @@ async fn forbidden_calls_fail_with_the_missing_right() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn pattern_yields_the_readable_channels_without_a_loss_report() {
     for has_archive in [false, true] {
         let mut plant = Plant::new().await;

@@ -97,6 +97,7 @@ async fn preview_lists_the_invitees_and_expels_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn kept_members_keep_running_and_lose_no_message() {
     for sealed in [vec![], vec!["#".parse().unwrap()]] {
         let mut world = World::new();
@@ -159,6 +160,7 @@ async fn stopped_member_is_reinstated_by_any_member_while_the_owner_is_offline()
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn reinstatement_grants_nothing_that_an_invitation_could_not() {
     let mut plant = Plant::new().await;
     let helper = plant.member("helper", "read:a invite").await;

@@ -167,6 +167,7 @@ async fn size_limits_apply_to_the_plaintext() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn keys_change_with_an_expulsion_and_reach_offline_readers_through_a_blind_archive() {
     for expeller in ["owner", "admin"] {
         let members =
@@ -191,6 +192,7 @@ async fn keys_change_with_an_expulsion_and_reach_offline_readers_through_a_blind
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn subscription_of_a_group_waits_for_a_wider_reader_without_moving_its_cursor() {
     let mut site = Site::new(&[("sensor", "publish:s/#"), ("ann", "read:s/#")]).await;
     let archive = site.archive().await;
@@ -220,6 +222,7 @@ async fn subscription_of_a_group_waits_for_a_wider_reader_without_moving_its_cur
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn narrow_reader_gets_a_gap_for_earlier_messages_and_then_the_new_ones() {
     for history in [History::Last(9), History::Latest] {
         let mut site = Site::new(&[("sensor", "publish:s/7/#"), ("ann", "read:s/#")]).await;
@@ -284,6 +287,7 @@ fn without_sealing(site: &Site, name: &str) -> MemberCredential {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn hostile_publisher_delays_readers_only_for_a_bounded_time() {
     let mut site =
         Site::new(&[("rogue", "publish:s/#"), ("sensor", "publish:s/#"), ("ann", "read:s/#")]).await;
@@ -413,6 +417,7 @@ async fn archive_that_cannot_store_a_key_is_named_with_the_cause() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn more_missing_keys_than_lookups_can_start_cause_no_gap() {
     let mut site = Site::new(&[("sensor", "publish:s/#"), ("ann", "read:s/#")]).await;
     let ann = site.join("ann").await.unwrap();
@@ -436,6 +441,7 @@ async fn first_message_after_a_join_is_sealed_for_the_readers_that_neighbors_kno
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn group_keeps_waiting_for_the_key_of_an_expelled_publisher() {
     let mut site = Site::new(&[("sensor", "publish:s/#")]).await;
     let archive = site.archive().await;

@@ -127,6 +127,7 @@ async fn fill(swarm: &Swarm) {
 }
 
 #[tokio::test]
+#[ignore = "needs libtorrent"]
 async fn dead_entries_do_not_lock_new_nodes_out() {
     let Some(swarm) = Swarm::start() else { return };
     fill(&swarm).await;
@@ -142,6 +143,7 @@ async fn dead_entries_do_not_lock_new_nodes_out() {
 }
 
 #[tokio::test]
+#[ignore = "needs libtorrent"]
 async fn refresh_restores_an_entry_that_other_nodes_displaced() {
     let Some(swarm) = Swarm::start() else { return };
     let (live, reader) = (swarm.client(), swarm.client());
@@ -154,6 +156,7 @@ async fn refresh_restores_an_entry_that_other_nodes_displaced() {
 }
 
 #[tokio::test]
+#[ignore = "needs libtorrent"]
 async fn node_can_unregister_while_a_quarter_of_the_dht_is_unresponsive() {
     let Some(mut swarm) = Swarm::start() else { return };
     register(&swarm.client(), [4]).await;
@@ -176,6 +179,7 @@ async fn node_can_unregister_while_a_quarter_of_the_dht_is_unresponsive() {
 }
 
 #[tokio::test]
+#[ignore = "needs libtorrent"]
 async fn unregister_removes_entry_written_under_an_earlier_secret() {
     let Some(swarm) = Swarm::start() else { return };
     let [old, new] = [1, 2].map(|byte| ResolverSecret::from_bytes([byte; 32]));
@@ -207,16 +211,19 @@ async fn check_catching_up(stale: usize, writer: u8, expected: &[Found]) {
 }
 
 #[tokio::test]
+#[ignore = "needs libtorrent"]
 async fn stale_replica_accepts_next_write() {
     check_catching_up(1, 7, &[1, 4, 7].map(found)).await;
 }
 
 #[tokio::test]
+#[ignore = "needs libtorrent"]
 async fn write_succeeds_even_if_most_replicas_are_stale() {
     check_catching_up(12, 7, &[1, 4, 7].map(found)).await;
 }
 
 #[tokio::test]
+#[ignore = "needs libtorrent"]
 async fn refresh_repairs_a_stale_replica() {
     check_catching_up(1, 1, &[1, 4].map(found)).await;
 }

@@ -151,6 +151,7 @@ async fn check(resolver: CompositeResolver, lookups: usize) {
 }
 
 #[test]
+#[ignore = "needs dnsmasq"]
 fn private_name_is_resolved_even_if_a_faster_name_server_does_not_know_it() {
     isolate(async {
         let _servers = [Server::start(0, PRIVATE, |_| Some(200)), Server::start(1, &[], |_| Some(0))];
@@ -163,6 +164,7 @@ fn private_name_is_resolved_even_if_a_faster_name_server_does_not_know_it() {
 }
 
 #[test]
+#[ignore = "needs dnsmasq"]
 fn name_that_only_the_second_server_knows_is_found() {
     isolate(async {
         let _servers = [Server::start(0, &[], |_| Some(0)), Server::start(1, PRIVATE, |_| Some(200))];
@@ -171,6 +173,7 @@ fn name_that_only_the_second_server_knows_is_found() {
 }
 
 #[test]
+#[ignore = "needs dnsmasq"]
 fn first_configured_name_server_takes_precedence_when_answers_differ() {
     isolate(async {
         let public = ["--host-record=one.mesh.test,127.0.0.99"];
@@ -180,6 +183,7 @@ fn first_configured_name_server_takes_precedence_when_answers_differ() {
 }
 
 #[test]
+#[ignore = "needs dnsmasq"]
 fn names_resolve_through_a_slow_name_server() {
     isolate(async {
         let _server = Server::start(0, PRIVATE, |_| Some(1800));
@@ -192,6 +196,7 @@ fn names_resolve_through_a_slow_name_server() {
 }
 
 #[test]
+#[ignore = "needs dnsmasq"]
 fn answer_arriving_after_timeout_is_used_by_next_lookup() {
     isolate(async {
         let _server = Server::start(0, PRIVATE, |_| Some(3300));
@@ -200,6 +205,7 @@ fn answer_arriving_after_timeout_is_used_by_next_lookup() {
 }
 
 #[test]
+#[ignore = "needs dnsmasq"]
 fn resolver_uses_the_second_name_server_if_the_first_does_not_answer() {
     isolate(async {
         let _servers = [Server::start(0, &[], |_| None), Server::start(1, PRIVATE, |_| Some(0))];
@@ -208,6 +214,7 @@ fn resolver_uses_the_second_name_server_if_the_first_does_not_answer() {
 }
 
 #[test]
+#[ignore = "needs dnsmasq"]
 fn static_resolver_finds_a_host_despite_a_silent_first_name_server() {
     isolate(async {
         let _servers = [Server::start(0, &[], |_| None), Server::start(1, PRIVATE, |_| Some(200))];
@@ -216,6 +223,7 @@ fn static_resolver_finds_a_host_despite_a_silent_first_name_server() {
 }
 
 #[test]
+#[ignore = "needs dnsmasq"]
 fn unanswered_queries_do_not_hide_answered_ones() {
     isolate(async {
         let delay = |kind| matches!(kind, RecordType::SRV | RecordType::A).then_some(0);
@@ -225,6 +233,7 @@ fn unanswered_queries_do_not_hide_answered_ones() {
 }
 
 #[test]
+#[ignore = "needs dnsmasq"]
 fn directory_is_dialed_by_ip_while_its_name_lookup_hangs() {
     isolate(async {
         let _server = Server::start(0, &[], |_| None);

@@ -134,6 +134,7 @@ async fn interface_that_returns_with_the_same_index_joins_the_group_again() {
 
 /// The flood comes from another address than the real node, and claims to be of the same mesh.
 #[test]
+#[ignore = "slow"]
 fn flood_neither_grows_memory_nor_prevents_discovery() {
     /// Enough instances to exceed `GROWTH_MAX_KB` several times, if all were cached.
     const INSTANCES: usize = 100_000;

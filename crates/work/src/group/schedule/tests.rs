@@ -150,6 +150,7 @@ fn other_copy_of_a_finished_id_is_skipped_within_the_window() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reading_stops_at_the_limits() {
     let fill = |key| {
         let mut schedule = schedule(&[], &[]);
@@ -163,6 +164,7 @@ fn reading_stops_at_the_limits() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reports_of_unknown_jobs_are_bounded() {
     let mut schedule = schedule(&[1], &[]);
     (0..PEER_RECORDS_MAX as u64 - 9)

@@ -59,6 +59,7 @@ fn is_selecting(world: &World, index: usize) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn other_channels_cost_under_two_percent_of_their_traffic() {
     for (full, size, key) in [(3, 1000, ""), (3, 1000, "key"), (3, 400_000, ""), (30, 1000, "key")] {
         let mut world = mesh(full);

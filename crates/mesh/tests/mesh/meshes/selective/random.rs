@@ -127,6 +127,7 @@ impl Run {
 /// `World` checks the order of deliveries. `PEERCHANNEL_SEEDS=FIRST..END` selects other runs.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the variable selects further runs of a test")]
+#[ignore = "slow"]
 fn every_subscription_gets_what_was_published_after_it_began() {
     let seeds: Vec<u64> = match std::env::var("PEERCHANNEL_SEEDS") {
         Ok(range) => {

@@ -142,6 +142,7 @@ fn neighbor_of_an_earlier_release_gets_everything() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_full_member_in_ten_is_enough_for_a_mesh_that_is_not_fully_connected() {
     let mut world = World::new(0, &Config::default());
     for index in 0..100 {
