@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::outcome::Outcome;
 
-/// The names of the recovery code paths that `cargo test -p peerchannel-sim` must reach. A run counts the
+/// The names of the recovery code paths that this crate's tests must reach. A run counts the
 /// paths that it reaches in [`Outcome::sometimes`].
 pub const RECOVERY_BRANCHES: &[&str] = &[
     "a link timed out",

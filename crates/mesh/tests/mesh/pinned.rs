@@ -6,7 +6,7 @@
 //! To cover all core integration tests, record the hashes at both commits and compare the sorted files:
 //!
 //! ```text
-//! PEERCHANNEL_TRANSCRIPTS=$PWD/before.txt cargo test --workspace --test mesh -- --skip effort
+//! PEERCHANNEL_TRANSCRIPTS=$PWD/before.txt cargo test --workspace --test mesh -- --include-ignored --skip effort
 //! ```
 
 use std::time::Duration;

@@ -95,7 +95,7 @@ async fn load(
 }
 
 /// Checks that killing the directory process loses no acknowledged registration. For a longer run, which
-/// takes minutes, use `PEERCHANNEL_KILLS=200 cargo test --workspace --test directory kill::`.
+/// takes minutes, use `PEERCHANNEL_KILLS=200 cargo xtask test kill::`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn acknowledged_registrations_survive_sigkill() {

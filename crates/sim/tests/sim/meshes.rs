@@ -4,7 +4,7 @@
 //! Each scenario runs with a few dozen nodes, and in the module `full` with 200 or more. Only the large runs
 //! must reach the recovery code paths that are listed for them.
 //!
-//! `PEERCHANNEL_SEED=n cargo test -p peerchannel-sim --test sim NAME` repeats a run.
+//! `PEERCHANNEL_SEED=n cargo test --test sim NAME -- --include-ignored` repeats a run.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const fn at(second: u64, what: Happening) -> Scripted {
 
 fn plan(name: &str, nodes: usize, duration: u64) -> Plan {
     let seed = std::env::var("PEERCHANNEL_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
-    let replay = format!("PEERCHANNEL_SEED={seed} cargo test -p peerchannel-sim --test sim meshes");
+    let replay = format!("PEERCHANNEL_SEED={seed} cargo test --test sim meshes -- --include-ignored");
     let mut plan =
         Plan { name: name.to_owned(), replay, nodes, seed, duration: seconds(duration), ..Plan::default() };
     // Complete tables of a thousand members are too slow for debug builds.

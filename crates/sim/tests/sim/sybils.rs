@@ -1,7 +1,7 @@
 //! Tests of meshes with sybils that all dial one victim and forward nothing. The victim and all other honest
 //! members must still receive every message.
 //!
-//! `PEERCHANNEL_NODES=1000 PEERCHANNEL_SYBILS=0.8 cargo test -p peerchannel-sim --test sim sybils::full -- --nocapture`
+//! `PEERCHANNEL_NODES=1000 PEERCHANNEL_SYBILS=0.8 cargo test --test sim sybils::full -- --include-ignored --nocapture`
 //! tries another mesh size and share of sybils; docs/internals/attacks.md gives the limits. With
 //! `PEERCHANNEL_MINUTES=10`, members publish for at least ten minutes.
 

@@ -1,6 +1,6 @@
 //! Randomized tests of message delivery while links fail and members join and leave.
 //!
-//! A failing test prints its seed. `PEERCHANNEL_SEED=n cargo test -p peerchannel-mesh --test mesh churn`
+//! A failing test prints its seed. `PEERCHANNEL_SEED=n cargo test --test mesh churn -- --include-ignored`
 //! replays only that seed.
 
 use std::collections::BTreeMap;

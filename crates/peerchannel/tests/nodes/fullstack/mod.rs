@@ -130,7 +130,7 @@ mod full {
     async fn full_stack_stays_within_its_limits_and_agrees_with_the_simulator() {
         let (seed, wall) = (seed(), std::time::Instant::now());
         println!(
-            "seed {seed}: PEERCHANNEL_SEED={seed} cargo test --workspace --test nodes fullstack:: -- --nocapture"
+            "seed {seed}: PEERCHANNEL_SEED={seed} cargo test --test nodes fullstack:: -- --include-ignored --nocapture"
         );
         let stack = run_full_stack(seed).await;
         let (wall, begun) = (wall.elapsed(), std::time::Instant::now());
