@@ -5,6 +5,13 @@
 //!
 //! `peerchannel demo` and a checkout's `cargo demo` both call [`run`]. It is a crate of its own so that the
 //! second builds only the library, and none of the command's dependencies.
+//!
+//! ```
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), peerchannel_demo::DemoError> {
+//! peerchannel_demo::run(2, Some(10)).await
+//! # }
+//! ```
 
 mod checks;
 mod figures;
