@@ -77,7 +77,8 @@ const WORDS: &[Words] = &[
     Words {
         rule: "path of one machine",
         advice: "write paths relative to the repository",
-        applies: |_| true,
+        // The files that `init` wrote for a release name the home folder of an example user.
+        applies: |name| !name.contains("/compat/fixtures/") && !name.contains("/compat/formats_"),
         words: &[
             concat!("/ro", "ot/"),
             concat!("/wo", "rk/"),
