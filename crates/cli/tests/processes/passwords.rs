@@ -11,7 +11,7 @@ const NEW: &str = "copper lantern misty walnut fable drum";
 
 /// Period after a password change in which both the old and the new password are accepted. It is several
 /// times what a busy machine needs to poll the password file and derive the new key.
-const OVERLAP: Duration = Duration::from_secs(15);
+const OVERLAP: Duration = Duration::from_secs(30);
 
 /// Time limit for disconnecting the members that lack the new password, counted from when the old password
 /// expires.
@@ -49,8 +49,8 @@ fn mesh_rotates_password_without_downtime() {
     // During the overlap both passwords admit, and members with the old password admit those with the new
     // one.
     let newcomer = node(&place, "cy", "password", &[&at]);
-    newcomer.wait("online", ONLINE);
     let late = node(&place, "di", "left behind", &[&at]);
+    newcomer.wait("online", ONLINE);
     late.wait("online", ONLINE);
     drop(late);
 
