@@ -11,10 +11,10 @@ use crate::common::{ONLINE, Place};
 fn short_flag_always_names_the_mesh_and_gets_a_note_if_it_seems_to_be_the_message() {
     let place = Place::open();
     let _ann = configure(&place, "m");
-    let note = ["-m names the mesh", "write -c CHANNEL hello"];
-    enter(&place, "pub -c chat -m hello").expect(0, &note);
-    // Nobody is in the mesh `hello`.
-    enter(&place, "pub m -c chat -m hello --timeout 100ms").expect(1, &note);
+    // The configured credential is for the mesh `m` alone.
+    let refusal = ["-m names the mesh", "write -c CHANNEL hello", "needs a credential"];
+    enter(&place, "pub -c chat -m hello").expect(2, &refusal);
+    enter(&place, "pub m -c chat -m hello").expect(2, &refusal);
     enter(&place, "pub -c chat -m m").expect(0, &[]);
     enter(&place, "pub -h broker -t chat -m hello").expect(2, &["peerchannel pub -c chat hello"]);
 
