@@ -157,7 +157,7 @@ impl ProgressLog {
         &mut self,
         checkpoint: Checkpoint,
         needs_archive: bool,
-    ) -> (impl Future<Output = Result<(), String>> + use<>, usize) {
+    ) -> (impl Future<Output = Result<Confirmation, String>> + use<>, usize) {
         let Save { bank, changes, base } = if self.may_publish_changes() {
             self.journal.save(checkpoint, rand::random())
         } else {
@@ -182,13 +182,15 @@ impl ProgressLog {
         let names = self.names.clone();
         let deleting = self.deleting.clone();
         let saving = async move {
+            let mut confirmation = Confirmation::Received;
             for ((kind, key), value) in values {
-                confirm(&publish(&mesh, &names, kind, key, value).await?, needs_archive).await?;
+                let published = publish(&mesh, &names, kind, key, value).await?;
+                confirmation = confirm(&published, needs_archive).await?;
             }
             for (kind, key) in deleting {
                 publish(&mesh, &names, kind, key, Bytes::new()).await?;
             }
-            Ok(())
+            Ok(confirmation)
         };
         (saving, bytes)
     }
@@ -232,14 +234,24 @@ pub(super) async fn publish(
     mesh.channel(kind.channel(names)).publish_keyed(key, value).await.map_err(|error| error.to_string())
 }
 
+/// Whether a message is known to outlive this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Confirmation {
+    Received,
+    /// The mesh has no archive, and no custodian has answered in time.
+    Missing,
+}
+
 /// Waits until an archive has stored a message. Without `needs_archive`, it is enough that
 /// another member has it.
-pub(super) async fn confirm(published: &Published, needs_archive: bool) -> Result<(), String> {
+pub(super) async fn confirm(published: &Published, needs_archive: bool) -> Result<Confirmation, String> {
     if needs_archive {
-        published.stored_within(1, CONFIRM_TIMEOUT).await.map_err(|error| error.to_string())
-    } else {
-        // Without an archive nothing is durable, so a missing custodian must not stop the group.
-        let _ = timeout(COMMIT_TIMEOUT, published.committed()).await;
-        Ok(())
+        published.stored_within(1, CONFIRM_TIMEOUT).await.map_err(|error| error.to_string())?;
+        return Ok(Confirmation::Received);
+    }
+    // Without an archive nothing is durable, so a missing custodian must not stop the group.
+    match timeout(COMMIT_TIMEOUT, published.committed()).await {
+        Ok(Ok(_)) => Ok(Confirmation::Received),
+        _ => Ok(Confirmation::Missing),
     }
 }

@@ -155,6 +155,28 @@ async fn jobs_with_one_attempt_do_not_wait_for_a_custodian_in_a_mesh_without_an_
 }
 
 #[tokio::test(start_paused = true)]
+async fn job_with_one_attempt_runs_once_if_only_a_custodian_has_the_progress() {
+    let mut world = World::without_archive();
+    let custodian = world.on_host(0).resolver("none").await.unwrap();
+    let _inbox = custodian.subscribe_all();
+    let doomed = world.join().await;
+    let mut first = billing(&doomed).attempts(1).join().unwrap();
+    sleep(30 * SECOND).await;
+    for number in 0..4 {
+        custodian.channel("orders").publish(number.to_string()).await.unwrap();
+    }
+    job(&mut first).await.ack();
+    job(&mut first).await.ack();
+    let running = job(&mut first).await;
+    crash(&world, &doomed);
+    drop((running, first, doomed));
+    sleep(30 * SECOND).await;
+
+    let mut second = billing(&world.join().await).attempts(1).join().unwrap();
+    assert_eq!(job(&mut second).await.text(), "3");
+}
+
+#[tokio::test(start_paused = true)]
 async fn job_that_waits_for_a_checkpoint_keeps_its_attempt_if_its_worker_leaves() {
     let mut world = World::new().await;
     let orders = world.join().await.channel("orders");

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use self::links::Links;
 use self::purges::Purges;
 use self::returns::{Returned, Returns};
-use self::saver::{Save, Saver};
+use self::saver::Saver;
 use self::warnings::Warnings;
 use super::checkpoint::{Checkpoint, Jobs, Place};
 use super::election::Lineup;
@@ -576,10 +576,8 @@ impl Dispatcher {
         let Some(checkpoint) = self.checkpoint() else { return self.saver.postpone() };
         self.cursor_bytes = checkpoint.place.cursor.len();
         let records = checkpoint.jobs.finished.len() + checkpoint.jobs.attempts.len();
-        let to_archive = self.needs_archive();
-        let (saving, bytes) = self.progress.save(checkpoint, to_archive);
-        let save = Save { saving: Box::pin(saving), receipts: self.links.receipts(), to_archive };
-        self.saver.start(save, bytes, records);
+        let (saving, bytes) = self.progress.save(checkpoint, self.needs_archive());
+        self.saver.start(Box::pin(saving), self.links.receipts(), bytes, records);
     }
 
     /// Ends the links after their queued jobs, so that the workers can report every assigned job to the next

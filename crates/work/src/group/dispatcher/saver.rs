@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::links::Receipts;
 use crate::group::frames::{Frame, JobFrame};
 use crate::group::link::Outbox;
+use crate::group::progress::Confirmation;
 use crate::group::schedule::Dispatch;
 
 /// Minimum interval between checkpoints (a guess). Each costs every archive a sync.
@@ -34,29 +35,20 @@ const START_DELAY: Duration = Duration::from_secs(1);
 /// Duration of write-ahead after a crash, from the first result. It exceeds the usual interval, so the group always makes progress.
 const WRITE_AHEAD: Duration = Duration::from_secs(1);
 
-type Saving = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
+type Saving = Pin<Box<dyn Future<Output = Result<Confirmation, String>> + Send>>;
 
 pub(super) struct Saver {
     /// When the unsaved changes should be saved, if there are any.
     wanted_at: Option<Instant>,
     not_before: Instant,
-    saving: Option<Save>,
+    saving: Option<(Saving, Receipts)>,
     write_ahead: WriteAhead,
     /// The jobs that are sent once a checkpoint with their start is saved.
     held: Vec<(Arc<Outbox>, Box<JobFrame>)>,
     /// How many of them are in the checkpoint that is being saved.
     recorded: usize,
-    /// Whether an archive has stored the last checkpoint. Otherwise, waiting for one before each job would stall
-    /// the group.
+    /// Whether the last checkpoint was confirmed. Otherwise, waiting for one before each job would stall the group.
     is_durable: bool,
-}
-
-/// A checkpoint that is being saved.
-pub(super) struct Save {
-    pub(super) saving: Saving,
-    pub(super) receipts: Receipts,
-    /// Whether it counts as saved only once an archive has it.
-    pub(super) to_archive: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -155,12 +147,12 @@ impl Saver {
     }
 
     /// Starts saving `bytes` bytes, for a checkpoint that has `records` records.
-    pub(super) fn start(&mut self, save: Save, bytes: usize, records: usize) {
+    pub(super) fn start(&mut self, saving: Saving, receipts: Receipts, bytes: usize, records: usize) {
         let for_size = Duration::from_millis(bytes as u64 * 1000 / BYTES_PER_SECOND);
         let for_records = INTERVAL_PER_RECORD.saturating_mul(u32::try_from(records).unwrap_or(u32::MAX));
         self.wanted_at = None;
         self.not_before = Instant::now() + for_size.max(for_records).clamp(INTERVAL_MIN, INTERVAL_MAX);
-        self.saving = Some(save);
+        self.saving = Some((saving, receipts));
         self.recorded = self.held.len();
     }
 
@@ -173,15 +165,15 @@ impl Saver {
     /// Waits until the current checkpoint is saved or has failed, and sends the frames that waited for it.
     /// Jobs are sent in both cases, so that the group keeps working without its archives. Cancel safe.
     pub(super) async fn saved(&mut self) -> Result<(), String> {
-        let Some(save) = &mut self.saving else { return std::future::pending().await };
-        let outcome = (&mut save.saving).await;
-        self.is_durable = outcome.is_ok() && save.to_archive;
+        let Some((saving, _)) = &mut self.saving else { return std::future::pending().await };
+        let outcome = saving.await;
+        self.is_durable = outcome == Ok(Confirmation::Received);
         match self.saving.take() {
-            Some(save) if outcome.is_ok() => save.receipts.send(),
+            Some((_, receipts)) if outcome.is_ok() => receipts.send(),
             _ => self.note_change(),
         }
         self.release_first(self.recorded);
-        outcome
+        outcome.map(drop)
     }
 
     fn release_first(&mut self, count: usize) {
