@@ -38,6 +38,8 @@ struct State {
     /// The last warning, which is not repeated.
     warning: String,
     reports: Reports,
+    /// The dead letters that the dispatcher on this node has made, and that no stored checkpoint includes yet.
+    unsaved_letters: usize,
     link: Option<Arc<Outbox>>,
     /// Whether the dispatcher on `link` may still send a job.
     expects_jobs: bool,
@@ -60,6 +62,7 @@ impl Worker {
             events_dropped: 0,
             warning: String::new(),
             reports: Reports::default(),
+            unsaved_letters: 0,
             link: None,
             expects_jobs: false,
             shortfall: None,
@@ -108,14 +111,14 @@ impl Worker {
     /// Waits until all results and the group's start are saved, and no job is on its way to this worker.
     pub(super) async fn settled(&self) {
         let is_settled =
-            |state: &State| state.reports.unsaved() == 0 && !state.is_start_unsaved && !state.expects_jobs;
+            |state: &State| state.unsaved() == 0 && !state.is_start_unsaved && !state.expects_jobs;
         self.wait_for(|state| (is_settled(state) || state.failure.is_some()).then_some(())).await;
     }
 
     /// Returns the outcome of a worker that has stopped.
     pub(super) fn outcome(&self) -> Result<(), GroupError> {
         let state = self.lock();
-        match (state.failure.clone(), state.reports.unsaved()) {
+        match (state.failure.clone(), state.unsaved()) {
             (Some(failure), _) => Err(failure),
             (None, 0) if state.is_start_unsaved => Err(GroupError::StartUnsaved),
             (None, 0) => state.shortfall.clone().map_or(Ok(()), Err),
@@ -203,6 +206,18 @@ impl Worker {
         self.emit(ConsumerEvent::DeadLetter { channel, sequence, attempts, reason, to });
     }
 
+    pub(super) fn add_unsaved_letter(&self) {
+        self.update(|state| state.unsaved_letters += 1);
+    }
+
+    pub(super) fn remove_unsaved_letters(&self, count: usize) {
+        self.update(|state| state.unsaved_letters = state.unsaved_letters.saturating_sub(count));
+    }
+
+    pub(super) fn unsaved_letters(&self) -> usize {
+        self.lock().unsaved_letters
+    }
+
     /// Waits until `check` returns a value. Cancel safe.
     async fn wait_for<T>(&self, mut check: impl FnMut(&mut State) -> Option<T>) -> T {
         loop {
@@ -229,6 +244,11 @@ impl Worker {
 }
 
 impl State {
+    /// Returns the number of jobs whose end is not saved. A job that has failed here is also among the letters.
+    fn unsaved(&self) -> usize {
+        self.reports.unsaved().max(self.unsaved_letters)
+    }
+
     fn on_job(&mut self, job: Box<JobFrame>) {
         let position = job.position.into();
         if !self.reports.start(&job) {

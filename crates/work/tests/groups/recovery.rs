@@ -119,19 +119,54 @@ async fn job_with_one_attempt_runs_once_if_it_crashes_its_worker_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn jobs_with_one_attempt_do_not_wait_for_an_archive_that_is_down() {
+async fn jobs_with_one_attempt_wait_for_an_archive_that_is_down() {
     let mut world = World::new().await;
-    world.publish(0..100).await;
+    world.publish(0..3).await;
     let mut consumer = billing(&world.join().await).attempts(1).join().unwrap();
     let first = job(&mut consumer).await;
     sleep(5 * SECOND).await;
     world.stop_archive().await;
     first.ack();
-    let began = Instant::now();
-    for _ in 1..100 {
-        job(&mut consumer).await.ack();
+    let event = consumer.next().await.unwrap();
+    assert!(event.to_string().contains("jobs with one attempt wait"), "{event}");
+    assert!(timeout(60 * SECOND, consumer.next_job()).await.is_err());
+
+    world.start_archive().await;
+    for number in ["1", "2"] {
+        let job = job(&mut consumer).await;
+        assert_eq!((job.text().as_ref(), job.attempt), (number, 1));
+        job.ack();
     }
-    assert!(began.elapsed() < 10 * SECOND, "{:?}", began.elapsed());
+    consumer.close().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn last_of_several_attempts_does_not_wait_for_an_archive_that_is_down() {
+    let mut world = World::new().await;
+    world.publish(0..1).await;
+    let mut consumer = billing(&world.join().await).attempts(2).join().unwrap();
+    let first = job(&mut consumer).await;
+    sleep(5 * SECOND).await;
+    world.stop_archive().await;
+    first.fail("no");
+    assert_eq!(job(&mut consumer).await.attempt, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn close_fails_if_a_dead_letter_is_not_in_the_saved_progress() {
+    let mut world = World::new().await;
+    world.publish(0..1).await;
+    let doomed = world.join().await;
+    let mut first = billing(&doomed).attempts(1).join().unwrap();
+    let running = job(&mut first).await;
+    crash(&world, &doomed);
+    drop((running, first, doomed));
+    sleep(30 * SECOND).await;
+
+    let mut second = billing(&world.join().await).attempts(1).until_caught_up().join().unwrap();
+    assert!(matches!(second.next().await, Some(ConsumerEvent::DeadLetter { .. })));
+    world.network.silence(address(0));
+    assert_eq!(second.close().await, Err(GroupError::Unsaved(1)));
 }
 
 #[tokio::test(start_paused = true)]

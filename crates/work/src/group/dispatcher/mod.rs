@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use self::links::Links;
 use self::purges::Purges;
 use self::returns::{Returned, Returns};
-use self::saver::Saver;
+use self::saver::{OnFailure, Saver};
 use self::warnings::Warnings;
 use super::checkpoint::{Checkpoint, Jobs, Place};
 use super::election::Lineup;
@@ -91,6 +91,8 @@ struct Dispatcher {
     is_paused: bool,
     /// The size of the cursor in the last checkpoint.
     cursor_bytes: usize,
+    /// The number of the worker's unsaved dead letters that the last checkpoint includes.
+    letters_recorded: usize,
 }
 
 /// Dispatches until `ending` fires or this node leaves the mesh. Returns the last checkpoint.
@@ -134,7 +136,8 @@ impl Dispatcher {
                 }
             }
         }
-        let saver = Saver::new(checkpoints.iter().any(|checkpoint| !checkpoint.is_final));
+        let on_failure = if settings.retry.attempts == 1 { OnFailure::Hold } else { OnFailure::Send };
+        let saver = Saver::new(checkpoints.iter().any(|checkpoint| !checkpoint.is_final), on_failure);
         let mut returns = Returns::new(settings.clone());
         returns.on_control(control);
         Ok(Self {
@@ -156,6 +159,7 @@ impl Dispatcher {
             has_started: false,
             restart: None,
             cursor_bytes: 0,
+            letters_recorded: 0,
         })
     }
 
@@ -188,12 +192,7 @@ impl Dispatcher {
                     self.on_link_ended(worker);
                     self.links.open(worker, stream);
                 }
-                saved = self.saver.saved() => {
-                    self.progress.on_saved(saved.is_ok());
-                    if let Err(problem) = saved {
-                        self.warnings.warn(format!("progress is not saved: {problem}"));
-                    }
-                }
+                saved = self.saver.saved() => self.on_saved(saved),
                 update = self.progress.next() => match update.ok_or(GroupError::Left)? {
                     Update::Progress(other) => self.merge(other),
                     Update::Control => self.on_control(),
@@ -378,6 +377,7 @@ impl Dispatcher {
 
     fn on_dead_letter_stored(&mut self, position: Position) {
         self.schedule.on_dead_letter_stored(position);
+        self.worker.add_unsaved_letter();
         self.saver.note_change();
         self.warnings.on_dead_letter();
     }
@@ -578,15 +578,28 @@ impl Dispatcher {
         let records = checkpoint.jobs.finished.len() + checkpoint.jobs.attempts.len();
         let (saving, bytes) = self.progress.save(checkpoint, self.needs_archive());
         self.saver.start(Box::pin(saving), self.links.receipts(), bytes, records);
+        self.letters_recorded = self.worker.unsaved_letters();
+    }
+
+    fn on_saved(&mut self, saved: Result<(), String>) {
+        self.progress.on_saved(saved.is_ok());
+        match saved {
+            Ok(()) => self.worker.remove_unsaved_letters(self.letters_recorded),
+            Err(problem) if self.settings.retry.attempts == 1 && self.saver.holds_jobs() => {
+                self.warnings
+                    .warn(format!("progress is not saved, so jobs with one attempt wait: {problem}"));
+            }
+            Err(problem) => self.warnings.warn(format!("progress is not saved: {problem}")),
+        }
     }
 
     /// Ends the links after their queued jobs, so that the workers can report every assigned job to the next
     /// dispatcher. If this node resigns, it first saves a final checkpoint.
     async fn stop(mut self, ending: Ending) -> Option<Checkpoint> {
-        self.saver.release();
+        self.saver.stop();
         if matches!(ending, Ending::Resigned) && self.has_started {
             while let Ok(Some(Ok(position))) = timeout(CONFIRM_TIMEOUT, self.dead_letters.join_next()).await {
-                self.schedule.on_dead_letter_stored(position);
+                self.on_dead_letter_stored(position);
             }
             self.schedule.remove_worker(self.began.elapsed(), self.settings.mesh.node_id());
             self.advance();
@@ -595,8 +608,12 @@ impl Dispatcher {
                 let (saving, _) = self.progress.save(last, self.needs_archive());
                 if timeout(FINAL_TIMEOUT, saving).await.is_ok_and(|saved| saved.is_ok()) {
                     self.links.receipts().send();
+                    self.worker.remove_unsaved_letters(usize::MAX);
                 }
             }
+        } else {
+            // The next dispatcher gets them with the handover.
+            self.worker.remove_unsaved_letters(usize::MAX);
         }
         let _ = timeout(CONFIRM_TIMEOUT, self.links.finish()).await;
         self.checkpoint()

@@ -47,8 +47,18 @@ pub(super) struct Saver {
     held: Vec<(Arc<Outbox>, Box<JobFrame>)>,
     /// How many of them are in the checkpoint that is being saved.
     recorded: usize,
-    /// Whether the last checkpoint was confirmed. Otherwise, waiting for one before each job would stall the group.
-    is_durable: bool,
+    /// Whether the jobs for which the schedule asks for a checkpoint wait for one.
+    waits: bool,
+    on_failure: OnFailure,
+}
+
+/// What happens to the held jobs when no archive stores their checkpoint.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnFailure {
+    /// They start, so that the group keeps working without its archives. A crash then repeats them.
+    Send,
+    /// They wait for the next checkpoint, because they must not run twice.
+    Hold,
 }
 
 #[derive(Clone, Copy)]
@@ -60,7 +70,7 @@ enum WriteAhead {
 }
 
 impl Saver {
-    pub(super) fn new(follows_crash: bool) -> Self {
+    pub(super) fn new(follows_crash: bool, on_failure: OnFailure) -> Self {
         let write_ahead = if follows_crash { WriteAhead::UntilResult } else { WriteAhead::FirstJobs };
         let now = Instant::now();
         Self {
@@ -70,7 +80,8 @@ impl Saver {
             write_ahead,
             held: Vec::new(),
             recorded: 0,
-            is_durable: false,
+            waits: false,
+            on_failure,
         }
     }
 
@@ -108,7 +119,7 @@ impl Saver {
         dispatch: Dispatch,
     ) {
         self.wanted_at.get_or_insert(now + START_DELAY);
-        let needs_checkpoint = dispatch == Dispatch::AfterCheckpoint && self.is_durable;
+        let needs_checkpoint = dispatch == Dispatch::AfterCheckpoint && self.waits;
         if self.held.is_empty() && !self.writes_ahead(now) && !needs_checkpoint {
             return outbox.push(Frame::Job(job));
         }
@@ -126,8 +137,10 @@ impl Saver {
         self.send(now, outbox, job, Dispatch::AfterCheckpoint);
     }
 
-    /// Sends the held jobs.
-    pub(super) fn release(&mut self) {
+    /// Sends the held jobs, and cancels the save in progress. That save is no longer polled, and may hold the lock
+    /// for which this node's next keyed publish waits.
+    pub(super) fn stop(&mut self) {
+        self.saving = None;
         self.release_first(self.held.len());
     }
 
@@ -159,21 +172,26 @@ impl Saver {
     /// Delays the next checkpoint, because there is nothing to save yet.
     pub(super) fn postpone(&mut self) {
         self.not_before = Instant::now() + INTERVAL_MIN;
-        self.release();
+        self.release_first(self.held.len());
     }
 
     /// Waits until the current checkpoint is saved or has failed, and sends the frames that waited for it.
-    /// Jobs are sent in both cases, so that the group keeps working without its archives. Cancel safe.
+    /// Cancel safe.
     pub(super) async fn saved(&mut self) -> Result<(), String> {
         let Some((saving, _)) = &mut self.saving else { return std::future::pending().await };
         let outcome = saving.await;
-        self.is_durable = outcome == Ok(Confirmation::Received);
+        let keeps_jobs = outcome.is_err() && self.on_failure == OnFailure::Hold;
+        self.waits = keeps_jobs || outcome == Ok(Confirmation::Received);
         match self.saving.take() {
             Some((_, receipts)) if outcome.is_ok() => receipts.send(),
             _ => self.note_change(),
         }
-        self.release_first(self.recorded);
+        self.release_first(if keeps_jobs { 0 } else { self.recorded });
         outcome.map(drop)
+    }
+
+    pub(super) const fn holds_jobs(&self) -> bool {
+        !self.held.is_empty()
     }
 
     fn release_first(&mut self, count: usize) {
@@ -188,5 +206,25 @@ impl Saver {
             WriteAhead::FirstJobs | WriteAhead::UntilResult => true,
             WriteAhead::Until(end) => now < end,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::group::dispatcher::links::Links;
+
+    #[tokio::test]
+    async fn stopping_releases_the_lock_of_an_unfinished_save() {
+        let lock = Arc::new(tokio::sync::Mutex::new(()));
+        let guard = lock.clone().lock_owned().await;
+        let saving = async move {
+            let _guard = guard;
+            std::future::pending().await
+        };
+        let mut saver = Saver::new(false, OnFailure::Send);
+        saver.start(Box::pin(saving), Links::new().receipts(), 0, 0);
+        saver.stop();
+        assert!(lock.try_lock().is_ok());
     }
 }
