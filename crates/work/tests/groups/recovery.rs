@@ -141,6 +141,23 @@ async fn jobs_with_one_attempt_wait_for_an_archive_that_is_down() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn dispatcher_that_closes_starts_no_unsaved_job_with_one_attempt() {
+    let mut world = World::new().await;
+    let orders = world.join().await.channel("orders");
+    let mut dispatcher = billing(&world.join().await).attempts(1).join().unwrap();
+    orders.publish("0").await.unwrap();
+    let running = job(&mut dispatcher).await;
+    let mut other = billing(&world.join().await).attempts(1).join().unwrap();
+    sleep(10 * SECOND).await;
+    world.stop_archive().await;
+    orders.publish("1").await.unwrap();
+    sleep(10 * SECOND).await;
+    running.ack();
+    assert_eq!(dispatcher.close().await, Err(GroupError::Unsaved(1)));
+    assert!(timeout(60 * SECOND, other.next_job()).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
 async fn last_of_several_attempts_does_not_wait_for_an_archive_that_is_down() {
     let mut world = World::new().await;
     world.publish(0..1).await;

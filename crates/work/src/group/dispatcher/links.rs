@@ -114,6 +114,10 @@ impl Links {
         self.links.get(&worker).is_some_and(|link| link.initial.is_none())
     }
 
+    pub(super) fn workers(&self) -> Vec<NodeId> {
+        self.links.keys().copied().collect()
+    }
+
     pub(super) fn outbox(&self, worker: NodeId) -> Option<&Arc<Outbox>> {
         self.links.get(&worker).map(|link| &link.outbox)
     }

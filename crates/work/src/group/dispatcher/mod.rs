@@ -585,7 +585,7 @@ impl Dispatcher {
         self.progress.on_saved(saved.is_ok());
         match saved {
             Ok(()) => self.worker.remove_unsaved_letters(self.letters_recorded),
-            Err(problem) if self.settings.retry.attempts == 1 && self.saver.holds_jobs() => {
+            Err(problem) if self.saver.blocks_jobs() => {
                 self.warnings
                     .warn(format!("progress is not saved, so jobs with one attempt wait: {problem}"));
             }
@@ -597,6 +597,9 @@ impl Dispatcher {
     /// dispatcher. If this node resigns, it first saves a final checkpoint.
     async fn stop(mut self, ending: Ending) -> Option<Checkpoint> {
         self.saver.stop();
+        for worker in self.links.workers() {
+            self.recall_held_jobs(worker);
+        }
         if matches!(ending, Ending::Resigned) && self.has_started {
             while let Ok(Some(Ok(position))) = timeout(CONFIRM_TIMEOUT, self.dead_letters.join_next()).await {
                 self.on_dead_letter_stored(position);

@@ -50,6 +50,8 @@ pub(super) struct Saver {
     /// Whether the jobs for which the schedule asks for a checkpoint wait for one.
     waits: bool,
     on_failure: OnFailure,
+    /// Whether the last checkpoint has failed, and the held jobs must not start without one.
+    is_blocked: bool,
 }
 
 /// What happens to the held jobs when no archive stores their checkpoint.
@@ -82,6 +84,7 @@ impl Saver {
             recorded: 0,
             waits: false,
             on_failure,
+            is_blocked: false,
         }
     }
 
@@ -137,7 +140,7 @@ impl Saver {
         self.send(now, outbox, job, Dispatch::AfterCheckpoint);
     }
 
-    /// Sends the held jobs, and cancels the save in progress. That save is no longer polled, and may hold the lock
+    /// Sends the held jobs that may start, and cancels the save in progress. That save is no longer polled, and may hold the lock
     /// for which this node's next keyed publish waits.
     pub(super) fn stop(&mut self) {
         self.saving = None;
@@ -180,22 +183,26 @@ impl Saver {
     pub(super) async fn saved(&mut self) -> Result<(), String> {
         let Some((saving, _)) = &mut self.saving else { return std::future::pending().await };
         let outcome = saving.await;
-        let keeps_jobs = outcome.is_err() && self.on_failure == OnFailure::Hold;
-        self.waits = keeps_jobs || outcome == Ok(Confirmation::Received);
+        self.is_blocked = outcome.is_err() && self.on_failure == OnFailure::Hold;
+        self.waits = self.is_blocked || outcome == Ok(Confirmation::Received);
         match self.saving.take() {
             Some((_, receipts)) if outcome.is_ok() => receipts.send(),
             _ => self.note_change(),
         }
-        self.release_first(if keeps_jobs { 0 } else { self.recorded });
+        self.release_first(self.recorded);
         outcome.map(drop)
     }
 
-    pub(super) const fn holds_jobs(&self) -> bool {
-        !self.held.is_empty()
+    /// Returns whether jobs wait for a checkpoint after one has failed.
+    pub(super) const fn blocks_jobs(&self) -> bool {
+        self.is_blocked && !self.held.is_empty()
     }
 
     fn release_first(&mut self, count: usize) {
         self.recorded = 0;
+        if self.is_blocked {
+            return;
+        }
         for (outbox, job) in self.held.drain(..count) {
             outbox.push(Frame::Job(job));
         }
