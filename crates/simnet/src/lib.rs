@@ -2,7 +2,7 @@
 //! time.
 //!
 //! A [`Network`] hands out [`Socket`]s that replace the OS's. Each pair of sockets has a delay. Datagrams are
-//! jittered, lost, queued behind a slow uplink and dropped when too large, and every byte is counted. All
+//! jittered, lost, queued behind a slow line and dropped when too large, and every byte is counted. All
 //! randomness comes from one seed. The clock is tokio's: on a current-thread runtime with time paused, a
 //! simulated minute takes only as long as its computation.
 //!
@@ -36,6 +36,7 @@
 //! # }
 //! ```
 
+mod line;
 mod network;
 mod traffic;
 

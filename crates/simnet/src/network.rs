@@ -14,6 +14,7 @@ use rand_core::{Rng, SeedableRng};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
+use crate::line::Line;
 use crate::traffic::Traffic;
 
 /// Capacity of a socket's receive queue in datagrams, which models the OS's 2 MiB buffer. Further datagrams
@@ -30,7 +31,7 @@ pub struct Conditions {
     pub loss: f64,
     /// Bits a second that one socket can send. Default unlimited.
     pub uplink: Option<u64>,
-    /// Maximum queueing delay at a socket's uplink. A datagram that would wait longer is dropped. Default 100
+    /// Maximum queueing delay at a socket's uplink or downlink. A datagram that would wait longer is dropped. Default 100
     /// ms, which models a home router's buffer (a guess).
     pub uplink_queue: Duration,
     /// Maximum datagram size in bytes, excluding headers. Default 1472, as on Ethernet.
@@ -129,6 +130,8 @@ struct Datagram {
     from: SocketAddr,
     to: SocketAddr,
     bytes: Vec<u8>,
+    // Whether the datagram has passed the receiver's downlink.
+    is_downloaded: bool,
 }
 
 #[derive(Default)]
@@ -139,8 +142,8 @@ struct Host {
     received: VecDeque<(SocketAddr, Vec<u8>)>,
     waker: Option<Waker>,
     sent: Traffic,
-    // The time at which the uplink will have sent all queued datagrams.
-    uplink_free: Option<Instant>,
+    uplink: Line,
+    downlink: Line,
 }
 
 impl Network {
@@ -186,6 +189,14 @@ impl Network {
         host.open = host.generation;
         host.received.clear();
         Socket { address, generation: host.generation, shared: self.shared.clone() }
+    }
+
+    /// Limits the bits per second that an address can send and receive. `uplink` replaces [`Conditions::uplink`].
+    pub fn set_line(&self, address: SocketAddr, uplink: u64, downlink: u64) {
+        let mut state = self.shared.state();
+        let host = state.hosts.entry(address).or_default();
+        host.uplink.set_rate(uplink);
+        host.downlink.set_rate(downlink);
     }
 
     /// Puts the node at `inside` behind a NAT without port forwarding. Peers see it at `outside`, and their
@@ -263,7 +274,8 @@ impl Shared {
         if bytes.len() > self.conditions.datagram_max {
             return;
         }
-        let Some(leaves) = self.leaves(host, bytes.len(), now) else { return };
+        let Conditions { uplink, uplink_queue, .. } = self.conditions;
+        let Some(leaves) = host.uplink.pass(now, bytes.len(), uplink, uplink_queue) else { return };
         // Always draw both values, so that changing one condition does not shift the other's random sequence.
         let (lost, jitter) = (share(&mut state.rng), share(&mut state.rng));
         if lost < self.conditions.loss || state.apart.contains(&from) != state.apart.contains(&to) {
@@ -275,24 +287,11 @@ impl Shared {
         let arrival = self.tick(*latest);
         let first = state.in_flight.first_key_value().is_none_or(|((at, _), _)| arrival < *at);
         state.next_number += 1;
-        let datagram = Datagram { from: seen, to, bytes: bytes.to_vec() };
+        let datagram = Datagram { from: seen, to, bytes: bytes.to_vec(), is_downloaded: false };
         state.in_flight.insert((arrival, state.next_number), datagram);
         if first {
             self.earlier.notify_one();
         }
-    }
-
-    /// Returns when the last bit of a datagram leaves its sender, or `None` if the uplink's queue is full.
-    fn leaves(&self, host: &mut Host, len: usize, now: Instant) -> Option<Instant> {
-        let Some(uplink) = self.conditions.uplink else { return Some(now) };
-        let begins = host.uplink_free.map_or(now, |free| free.max(now));
-        if begins - now > self.conditions.uplink_queue {
-            return None;
-        }
-        let bits = (len as u64 + crate::HEADERS) * 8;
-        let leaves = begins + Duration::from_nanos(bits * 1_000_000_000 / uplink.max(1));
-        host.uplink_free = Some(leaves);
-        Some(leaves)
     }
 
     /// Delivers the datagrams that are due, and returns the arrival time of the next one.
@@ -305,20 +304,31 @@ impl Shared {
             if at > now {
                 return Some(at);
             }
-            let Datagram { from, to, bytes } = entry.remove();
+            let datagram = entry.remove();
+            let Datagram { from, to, .. } = datagram;
             let disturbance = |address| state.disturbed.get(&state.node_at(address));
             match disturbance(from).max(disturbance(to)) {
                 Some(Disturbance::Lost) => continue,
                 Some(Disturbance::Held) => {
-                    state.held.push(Datagram { from, to, bytes });
+                    state.held.push(datagram);
                     continue;
                 }
                 None => {}
             }
             let Some(to) = state.destination(from, to) else { continue };
             let Some(host) = state.hosts.get_mut(&to).filter(|host| host.open > 0) else { continue };
+            if !datagram.is_downloaded && host.downlink.is_limited() {
+                let passed =
+                    host.downlink.pass(now, datagram.bytes.len(), None, self.conditions.uplink_queue);
+                if let Some(passed) = passed {
+                    state.next_number += 1;
+                    let key = (self.tick(passed), state.next_number);
+                    state.in_flight.insert(key, Datagram { is_downloaded: true, ..datagram });
+                }
+                continue;
+            }
             if host.received.len() < RECEIVED_MAX {
-                host.received.push_back((from, bytes));
+                host.received.push_back((from, datagram.bytes));
             }
             if let Some(waker) = host.waker.take() {
                 waker.wake();
