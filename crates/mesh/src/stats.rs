@@ -121,7 +121,7 @@ pub struct Stats {
     pub audits_failed: u64,
     /// Batches of reliable messages that this node published. Each costs every receiver one signature check.
     pub batches_sent: u64,
-    /// Batches that this node published by sending them to only one neighbor, which forwarded them to the
-    /// other neighbors. The node does this when its uplink is the bottleneck.
+    /// Batches that this node published by sending them to only one neighbor, from which the others pull them.
+    /// The node does this when a channel is congested.
     pub batches_striped: u64,
 }

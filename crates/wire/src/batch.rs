@@ -118,6 +118,15 @@ impl UnsignedBatch {
         self
     }
 
+    /// Sets whether the batch is swarmed. See [`Batch::is_swarmed`].
+    #[must_use]
+    pub fn in_swarm(mut self, swarm: bool) -> Self {
+        if swarm != self.header.swarm {
+            self.header = Header { swarm, ..self.header }.encode();
+        }
+        self
+    }
+
     /// Sets the batch's predecessor: the last message that the publisher sent in this channel before it
     /// restarted. See [`Batch::follows`].
     #[must_use]
@@ -373,11 +382,18 @@ impl Batch {
         &self.encoded
     }
 
-    /// Returns whether the batch belongs on the bulk lane, because it is too large for the interactive lane
-    /// or its channel has background priority.
+    /// Returns whether members offer and pull the batch instead of pushing it (docs/protocol.md section 4.17).
+    #[must_use]
+    pub const fn is_swarmed(&self) -> bool {
+        self.header.swarm
+    }
+
+    /// Returns whether the batch belongs on the bulk lane, because it is too large for the interactive lane,
+    /// it is swarmed, or its channel has background priority.
     #[must_use]
     pub fn is_bulk(&self) -> bool {
         self.header.background
+            || self.header.swarm
             || self.encoded.len() > INTERACTIVE_BODY_MAX + BATCH_BYTES_MAX
             || self.largest_payload() > INTERACTIVE_BODY_MAX
     }

@@ -17,8 +17,9 @@ use crate::limits::{BATCH_MESSAGES_MAX, KEY_MAX, KEYED_BATCH_MAX};
 
 /// Field number of `BatchKeys.keys` and of `BatchAttributes.messages`.
 const ENTRIES_FIELD: u32 = 1;
-/// Field numbers of `BatchHeader.follows` and `BatchHeader.attributes`, which some releases do not parse.
-const LATER_FIELDS: [u32; 2] = [6, 7];
+/// Numbers and types of the fields `follows`, `attributes` and `swarm` of `BatchHeader`, which some releases do not parse.
+const LATER_FIELDS: [(u32, WireType); 3] =
+    [(6, WireType::LengthDelimited), (7, WireType::LengthDelimited), (8, WireType::Varint)];
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Header {
@@ -31,11 +32,12 @@ pub(crate) struct Header {
     // The encoded attributes of each message, which only a delivery parses. Empty if no message has any.
     pub(crate) attributes: Box<[Bytes]>,
     pub(crate) background: bool,
+    pub(crate) swarm: bool,
 }
 
 impl Header {
     pub(crate) fn decode(encoded: Bytes) -> Result<Self, DecodeError> {
-        let proto::BatchHeader { first, count, published_ms, keys, background, attributes, .. } =
+        let proto::BatchHeader { first, count, published_ms, keys, background, attributes, swarm, .. } =
             decode_fields(encoded.clone())?;
         let first = Sequence::decode("first", first)?;
         if first == Sequence::ZERO {
@@ -47,7 +49,7 @@ impl Header {
         Sequence::decode("last", first.get() + u64::from(count) - 1)?;
         let keys = decode_keys(&keys, count as usize);
         let attributes = split_attributes(attributes, count as usize);
-        Ok(Self { encoded, first, count, published_ms, keys, attributes, background })
+        Ok(Self { encoded, first, count, published_ms, keys, attributes, background, swarm })
     }
 
     /// Returns the encoded `follows` field of the batch header. The field names the last message that the
@@ -67,6 +69,7 @@ impl Header {
             published_ms: self.published_ms,
             keys: listed.encode_to_vec().into(),
             background: self.background,
+            swarm: self.swarm,
             follows: self.follows(),
             attributes: proto::BatchAttributes { messages: self.attributes.to_vec() }.encode_to_vec().into(),
         };
@@ -81,7 +84,7 @@ fn decode_fields(mut rest: Bytes) -> Result<proto::BatchHeader, DecodeError> {
     let mut header = proto::BatchHeader::default();
     while !rest.is_empty() {
         let (field, wire_type) = decode_key(&mut rest)?;
-        if LATER_FIELDS.contains(&field) && wire_type != WireType::LengthDelimited {
+        if LATER_FIELDS.iter().any(|(later, expected)| field == *later && wire_type != *expected) {
             skip_field(wire_type, field, &mut rest, DecodeContext::default())?;
         } else {
             header.merge_field(field, wire_type, &mut rest, DecodeContext::default())?;

@@ -85,6 +85,11 @@ pub enum Extension {
     },
     /// Identifies the connected set of full members that the sender belongs to or is linked to.
     Backbone(BackboneLabel),
+    /// Offers [swarmed](crate::Batch::is_swarmed) batches, each given by its messages. For their publisher, it
+    /// acknowledges them.
+    Have(Vec<StreamRange>),
+    /// Asks for offers of the swarmed batches with these messages.
+    Want(StreamRange),
 }
 
 /// The status that a neighbor reports about itself, such as its uptime and whether it is a custodian.
@@ -156,6 +161,7 @@ impl Extension {
             Self::Stripe { .. } => Features::STRIPES,
             Self::Expulsions(_) => Features::EXPULSIONS,
             Self::Select { .. } | Self::Selected { .. } | Self::Backbone(_) => Features::SELECTION,
+            Self::Have(_) | Self::Want(_) => Features::SWARM,
         }
     }
 
@@ -196,6 +202,8 @@ impl Extension {
             Self::Select { serial, channels } => Kind::Select(selection::to_proto(*serial, channels)),
             &Self::Selected { serial, complete } => Kind::Selected(proto::Selected { serial, complete }),
             Self::Backbone(label) => Kind::Backbone(label.to_proto()),
+            Self::Have(batches) => Kind::Have(proto::Have { batches: ranges_to_proto(batches) }),
+            Self::Want(messages) => Kind::Want(messages.to_proto()),
         };
         let payload = proto::Extension { kind: Some(kind) }.encode_to_vec().into();
         ControlFrame::Direct { nonce: Self::NONCE, payload }
@@ -249,6 +257,11 @@ impl Extension {
             }
             Kind::Selected(proto::Selected { serial, complete }) => Self::Selected { serial, complete },
             Kind::Backbone(label) => Self::Backbone(BackboneLabel::from_proto(&label)?),
+            Kind::Want(messages) => Self::Want(StreamRange::from_proto(&messages)?),
+            Kind::Have(proto::Have { batches }) => {
+                limit("batches", batches.len(), EXTENSION_STREAMS_MAX)?;
+                Self::Have(ranges_from_proto(&batches)?)
+            }
         }))
     }
 }
@@ -333,6 +346,8 @@ mod tests {
             }),
             timelines(EXTENSION_STREAMS_MAX, CHECKPOINTS_MAX, SEQUENCE_MAX),
             Extension::Stripe { messages: ranges[0].clone(), forwarder: stream.origin },
+            Extension::Have(ranges.clone()),
+            Extension::Want(ranges[0].clone()),
             Extension::TimelineRequest(stream),
             Extension::CustodyRequest(CustodyRequest { nonce: 1, ranges, hops_left: 2, transfer: true }),
             Extension::CustodyReply { nonce: 1, positions: vec![position("c", 7)] },

@@ -63,9 +63,13 @@ impl Features {
     /// it. A joining node also learns the age of messages (docs/protocol.md sections 4.15 and 4.16).
     pub const CUSTODY: Self = Self(1 << 10);
 
-    /// Stripes: members forward the batches of a publisher whose uplink is the bottleneck (docs/protocol.md
-    /// section 4.17).
+    /// Stripes: members forward the batches of a publisher whose uplink is the bottleneck in releases 0.3.0 and 0.4.0.
+    /// [`SWARM`](Self::SWARM) replaces it, so this release does not offer it.
     pub const STRIPES: Self = Self(1 << 11);
+
+    /// The swarm: members offer and pull the batches of a congested channel, and so share its upload
+    /// (docs/protocol.md section 4.17).
+    pub const SWARM: Self = Self(1 << 15);
 
     /// Request sessions: a byte stream carries consecutive requests, a busy worker declines, and a working one
     /// sends heartbeats (docs/protocol.md section 5.9). It is offered only together with
@@ -82,7 +86,7 @@ impl Features {
     /// Selection: a selective member receives only the channels that it names (docs/protocol.md section 4.19).
     pub const SELECTION: Self = Self(1 << 13);
 
-    /// Every feature this release knows.
+    /// Every feature that this release offers.
     pub const SUPPORTED: Self = Self(
         Self::NEIGHBORHOOD.0
             | Self::MEMBERSHIP.0
@@ -99,7 +103,7 @@ impl Features {
             | Self::CUSTODY.0
             | Self::EXPULSIONS.0
             | Self::SELECTION.0
-            | Self::STRIPES.0,
+            | Self::SWARM.0,
     );
 
     /// Creates a set from its bits.

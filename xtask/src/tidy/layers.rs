@@ -111,7 +111,7 @@ const LAYOUTS: &[Layout] = &[
             "baseline",
             "chunked",
             "tree",
-            "stripes",
+            "swarm",
             "selection",
             "repair",
             "dispatch",

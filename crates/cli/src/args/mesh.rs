@@ -159,8 +159,8 @@ pub(crate) struct MeshOptions {
     pub(crate) echo: Option<bool>,
     /// Protocol features to offer, for rolling upgrades and rollbacks: all (default), none (as the first
     /// release), or a list of neighborhood, membership, trees, history, receipts, byte-streams,
-    /// request-sessions, large-messages, interest, grants, introductions, custody, stripes, epoch-recovery,
-    /// expulsions, selection
+    /// request-sessions, large-messages, interest, grants, introductions, custody, epoch-recovery, expulsions,
+    /// selection, swarm
     #[arg(long, value_name = "LIST", help_heading = MESH, value_parser = parse_features)]
     #[serde(serialize_with = "features_text")]
     pub(crate) features: Option<Features>,
@@ -251,7 +251,7 @@ fn parse_preset(text: &str) -> Result<Preset, String> {
 }
 
 /// The protocol features and their names in `--features`.
-const FEATURES: [(&str, Features); 16] = [
+const FEATURES: [(&str, Features); 17] = [
     ("neighborhood", Features::NEIGHBORHOOD),
     ("membership", Features::MEMBERSHIP),
     ("trees", Features::TREES),
@@ -264,10 +264,12 @@ const FEATURES: [(&str, Features); 16] = [
     ("grants", Features::GRANTS),
     ("introductions", Features::INTRODUCTIONS),
     ("custody", Features::CUSTODY),
+    // It is accepted for the settings of earlier releases, and has no effect.
     ("stripes", Features::STRIPES),
     ("epoch-recovery", Features::EPOCH_RECOVERY),
     ("expulsions", Features::EXPULSIONS),
     ("selection", Features::SELECTION),
+    ("swarm", Features::SWARM),
 ];
 
 fn parse_features(text: &str) -> Result<Features, String> {
@@ -524,7 +526,7 @@ mod tests {
         assert_eq!(parse_features("all"), Ok(Features::SUPPORTED));
         assert_eq!(parse_features("none"), Ok(Features::NONE));
         let listed = "trees, membership, neighborhood,byte-streams,history,receipts,large-messages,interest,\
-                      grants,introductions,custody,stripes,epoch-recovery,request-sessions,expulsions,\
+                      grants,introductions,custody,swarm,epoch-recovery,request-sessions,expulsions,\
                       selection";
         assert_eq!(parse_features(listed), Ok(Features::SUPPORTED));
         assert!(parse_features("flight").unwrap_err().contains("\"flight\" is not a feature"));

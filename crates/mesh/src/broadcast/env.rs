@@ -1,7 +1,7 @@
 //! The interface between broadcast and the rest of the node: the lower-layer components that broadcast uses,
 //! and the events that it reports to the `node` module.
 
-use peerchannel_wire::{Flood, NodeId, Position, StreamId};
+use peerchannel_wire::{ChannelName, Flood, NodeId, Position, StreamId};
 
 use crate::context::Context;
 use crate::input::LinkId;
@@ -44,6 +44,8 @@ pub(crate) enum BroadcastEvent {
     PositionMoved(StreamId),
     /// A neighbor's digest lists these positions in this node's own streams.
     Acknowledged { link: LinkId, positions: Vec<Position> },
+    /// A swarmed batch of one of this node's channels has left the queue, so the next can be signed.
+    Seeded(ChannelName),
     /// This node is sending a digest on the link, so a ping sent now can share the same packet.
     DigestSent(LinkId),
     /// This node is waiting for a baseline that none of its current neighbors can provide, for example

@@ -12,7 +12,7 @@
 //! | `dispatch` | `Broadcast` | the types below, the receive path and the entry points |
 //! | `repair` | `LossRecovery` | loss detection, pulls and digests |
 //! | `selection` | `Selector`, `Exchange`, `Backbone` | the channels of selective members, and when they stand in |
-//! | `stripes` | `Striping` | the notices of striped batches |
+//! | `swarm` | `Seeding`, `Downloads` | the offers and pipelines of congested channels |
 //! | `tree` | `Plumtree` | eager and lazy peers, announcements and interest |
 //! | `chunked` | `ChunkTransfers` | reassemblies and uploads of large messages |
 //! | `baseline` | `JoinBaseline` | the boundary between history and live messages |
@@ -31,7 +31,7 @@ pub(crate) mod env;
 mod repair;
 mod selection;
 mod stream;
-mod stripes;
+mod swarm;
 mod tree;
 mod uncertified;
 
@@ -40,5 +40,4 @@ pub(crate) use self::chunked::is_sent_in_chunks;
 pub(crate) use self::dispatch::Broadcast;
 pub(crate) use self::env::{BroadcastEvent, broadcast_env};
 pub(crate) use self::stream::{COMPARED_AFTER_END, Inbound};
-pub(crate) use self::stripes::STRIPE_TIMEOUT;
 pub use self::tree::Interest;

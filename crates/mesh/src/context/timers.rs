@@ -108,6 +108,8 @@ pub(crate) enum Timer {
     Selection,
     /// Checks that all neighbors have acknowledged the batches that this node sent to each of them itself.
     Reminders,
+    /// Checks the pipelines of the swarm for overdue batches.
+    Swarm,
 }
 
 /// Sentinel for a timer that is not set.
@@ -185,6 +187,7 @@ impl Timer {
             Self::Sign(_)
             | Self::Selection
             | Self::Reminders
+            | Self::Swarm
             | Self::Repair(_)
             | Self::Suspect(_)
             | Self::Probe(..)

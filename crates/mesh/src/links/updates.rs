@@ -157,6 +157,10 @@ impl Links {
                 Extension::CustodyReply { positions, .. } => {
                     Some(Paced::Repeatable(Paced::bytes(positions.iter().map(|at| &at.stream))))
                 }
+                Extension::Want(messages) => Some(Paced::Repeatable(Paced::bytes([messages.stream()]))),
+                Extension::Have(batches) => {
+                    Some(Paced::Repeatable(Paced::bytes(batches.iter().map(StreamRange::stream))))
+                }
                 _ => None,
             };
             cx.send_paced(link, extension.to_frame(), paced);

@@ -49,9 +49,10 @@ impl Node {
             Extension::PartitionLoss(age) => {
                 self.broadcast.report_absence(&mut broadcast_env!(self), now, age);
             }
-            Extension::Stripe { messages, forwarder } => {
-                self.broadcast.on_stripe(&mut broadcast_env!(self), now, from, messages, forwarder);
+            Extension::Have(batches) => {
+                self.broadcast.on_have(&mut broadcast_env!(self), now, from, &batches);
             }
+            Extension::Want(messages) => self.broadcast.on_want(&mut broadcast_env!(self), from, &messages),
             Extension::Select { serial, channels } => {
                 self.links.set_selection(from, channels.into_iter().collect());
                 self.broadcast.on_select(&mut broadcast_env!(self), now, from, serial);

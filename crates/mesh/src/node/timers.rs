@@ -90,6 +90,7 @@ impl Node {
                 Timer::Custody => self.publish.after_acknowledgement(&mut publish_env!(self), now),
                 Timer::Selection => self.broadcast.update_selection(&mut broadcast_env!(self), now),
                 Timer::Reminders => self.broadcast.check_acks(&mut broadcast_env!(self), now),
+                Timer::Swarm => self.broadcast.check_swarm(&mut broadcast_env!(self), now),
                 Timer::Timelines(link) => {
                     self.broadcast.flush_timelines(&mut broadcast_env!(self), now, link);
                 }

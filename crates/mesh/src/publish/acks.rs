@@ -197,9 +197,11 @@ impl Publisher {
             self.publishing.acknowledged.push(channel.clone());
             acked.push((channel, through));
         }
+        env.broadcast.on_own_acked(&mut broadcast_env!(env), now, id);
         for (channel, through) in acked {
+            let has_room = self.update_in_flight(env, now, channel);
             let committed = from_custodian && self.commit(env, now, channel, through);
-            if !committed && self.measure_delivery(env, now, channel) {
+            if has_room && !committed {
                 self.sign_next(env, now, channel);
             }
         }
@@ -222,7 +224,6 @@ impl Publisher {
         }
         self.publishing.update(channel, |outgoing| outgoing.committed = through);
         self.publishing.acknowledged.push(channel.clone());
-        self.measure_delivery(env, now, channel);
         env.broadcast.note_committed(now, channel, through);
         // Messages that were coalesced meanwhile can now be signed.
         self.sign_next(env, now, channel);
@@ -307,7 +308,7 @@ pub(super) fn commits_alone(env: &Env<'_>) -> bool {
 
 /// Returns the last sequence that a neighbor has acknowledged in one of this node's channels. Returns `None`
 /// if the neighbor has not selected the channel, or runs an old release with a stream limit and may be ignoring it.
-fn owed_ack(env: &Env<'_>, link: &Link, channel: &ChannelName) -> Option<Sequence> {
+pub(super) fn owed_ack(env: &Env<'_>, link: &Link, channel: &ChannelName) -> Option<Sequence> {
     if link.selection.as_ref().is_some_and(|selection| !selection.includes(channel)) {
         return None;
     }

@@ -133,8 +133,8 @@ impl Publisher {
                 budget.queued.remove(&channel);
                 if cost.is_none() {
                     self.sign_next(env, now, &channel);
-                } else if !self.coalesces(env, now, &channel) {
-                    self.sign_batch(env, now, &channel);
+                } else if let Some(sending) = self.sending_now(env, now, &channel) {
+                    self.sign_batch(env, now, &channel, sending);
                 }
                 if !self.publishing.budget.any_waiting() {
                     env.cx.timers.cancel(&Timer::SendQueued);

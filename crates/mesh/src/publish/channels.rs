@@ -15,6 +15,7 @@ use peerchannel_wire::{ChannelName, Sequence};
 
 use super::active_publishers::ActivePublishers;
 use super::budget::SendBudget;
+use super::congestion::PushWindow;
 use super::outgoing::Outgoing;
 use super::window::{Priority, RejectedSizes};
 use super::{Env, Publisher};
@@ -66,6 +67,7 @@ pub(crate) struct Publishing {
     pub(super) wants_channel: bool,
     pub(super) active_publishers: ActivePublishers,
     pub(super) budget: SendBudget,
+    pub(super) push_window: PushWindow,
 }
 
 /// The remaining state of an idle channel after its send state is freed: the sequence numbers and priority
@@ -97,7 +99,7 @@ impl Load {
         Self {
             priority: outgoing.priority,
             unconfirmed: outgoing.unconfirmed_bytes,
-            unreached: outgoing.spread.flooded - outgoing.spread.reached,
+            unreached: outgoing.unreached_bytes(),
             busy,
             idle: !busy,
             uncommitted,
@@ -285,7 +287,7 @@ impl Publishing {
         self.totals[0].0 + self.totals[1].0
     }
 
-    /// Returns the number of sent bytes that some member has yet to acknowledge. Slow members are ignored.
+    /// Returns the number of accepted bytes that some member has yet to acknowledge. Slow members are ignored.
     pub(super) const fn unreached_bytes(&self) -> u64 {
         self.totals[0].1 + self.totals[1].1
     }

@@ -15,6 +15,7 @@ mod acks;
 mod active_publishers;
 mod budget;
 mod channels;
+mod congestion;
 mod custody;
 mod hold;
 mod legacy;
@@ -22,7 +23,6 @@ mod outgoing;
 mod receipts;
 mod selection;
 mod send;
-mod striping;
 mod window;
 
 use std::collections::VecDeque;

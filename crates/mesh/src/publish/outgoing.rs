@@ -11,8 +11,8 @@ use peerchannel_wire::limits::{
 use peerchannel_wire::{Attributes, Batch, Body, Predecessor, Sequence, UnsignedBatch};
 
 use super::budget::Cost;
+use super::congestion::{Congestion, Sending};
 use super::hold::Held;
-use super::striping::Striping;
 use super::window::Priority;
 use crate::time::Time;
 
@@ -95,8 +95,10 @@ pub(crate) struct Outgoing {
     /// The last message that a custodian has.
     pub(super) committed: Sequence,
 
-    /// The last message acknowledged by all neighbors, not counting slow ones.
+    /// The last message that has left the publish window.
     confirmed: Sequence,
+    /// The last message that all readers have, according to a roll call.
+    read: Sequence,
     // Accepted, not yet in a batch.
     gathering: VecDeque<Unsent>,
     gathered_bytes: usize,
@@ -120,7 +122,7 @@ pub(crate) struct Outgoing {
     pub(super) unconfirmed_bytes: usize,
     /// How many of this channel's bytes have been sent, and how many of them all members have acknowledged.
     pub(super) spread: MeshProgress,
-    pub(super) striping: Striping,
+    pub(super) congestion: Congestion,
     /// The priority relative to this node's other channels.
     pub(super) priority: Priority,
     /// The sequences of the last hop-limited (`local`) and the last `volatile` message.
@@ -227,13 +229,29 @@ impl Outgoing {
         self.gathered_bytes
     }
 
+    /// Returns the accepted bytes that some member has yet to acknowledge.
+    pub(super) const fn unreached_bytes(&self) -> u64 {
+        self.spread.flooded - self.spread.reached + self.gathered_bytes as u64
+    }
+
+    /// Returns the last message that is in a batch.
+    pub(super) fn last_batched(&self) -> Sequence {
+        Sequence::new(self.accepted.get() - self.gathering.len() as u64).unwrap_or_default()
+    }
+
     /// Builds the next batch to sign. Returns `None` if no message is waiting or another batch is being
     /// signed.
-    pub(super) fn next_batch(&mut self, now: Time, published_ms: u64) -> Option<&UnsignedBatch> {
+    pub(super) fn next_batch(
+        &mut self,
+        now: Time,
+        published_ms: u64,
+        sending: Sending,
+    ) -> Option<&UnsignedBatch> {
         if self.signing.is_some() || self.gathering.is_empty() {
             return None;
         }
-        let first = self.accepted.get() - self.gathering.len() as u64 + 1;
+        let (Sending::Push(bytes_max) | Sending::Swarm(bytes_max)) = sending else { return None };
+        let first = self.last_batched().next();
         let (mut bytes, mut attribute_bytes, mut counted, mut after_large) = (0, 0, 0, false);
         let (mut payloads, mut keys, mut all_attributes) = (Vec::new(), Vec::new(), Vec::new());
         let mut stamp: Option<u64> = None;
@@ -246,7 +264,7 @@ impl Outgoing {
             };
             let keyed = !key.is_empty() || !keys.is_empty();
             let most = if keyed { KEYED_BATCH_MAX } else { BATCH_MESSAGES_MAX };
-            let full = bytes + next.size() > BATCH_BYTES_MAX
+            let full = bytes + next.size() > bytes_max
                 || payloads.len() >= most
                 || (keyed && attribute_bytes + attributes.size() > KEYED_ATTRIBUTES_MAX);
             // A large message gets its own batch, because it is sent in chunks.
@@ -276,11 +294,12 @@ impl Outgoing {
         }
         // Full batches bypass pacing, and must not delay later ones.
         self.turn = (self.turn.max(now) + PACE).min(now + BURST * PACE);
-        let batch = UnsignedBatch::new(Sequence::new(first)?, stamp.unwrap_or(published_ms), payloads)?
+        let batch = UnsignedBatch::new(first, stamp.unwrap_or(published_ms), payloads)?
             .with_keys(keys)
             .with_attributes(&all_attributes)
-            .with_predecessor(self.follows.as_deref().filter(|_| first == 1))
-            .in_background(self.priority == Priority::Background);
+            .with_predecessor(self.follows.as_deref().filter(|_| first.get() == 1))
+            .in_background(self.priority == Priority::Background)
+            .in_swarm(matches!(sending, Sending::Swarm(_)));
         Some(self.signing.insert(batch))
     }
 
@@ -333,9 +352,20 @@ impl Outgoing {
         self.signing.take()
     }
 
+    pub(super) const fn confirmed(&self) -> Sequence {
+        self.confirmed
+    }
+
+    /// Records that all readers have the messages up to `through`, so that the window need not wait for other neighbors.
+    pub(super) fn note_read(&mut self, through: Sequence) {
+        self.read = self.read.max(through);
+        self.confirm(self.confirmed);
+    }
+
     /// Removes the messages up to `through` from the publish window, because the neighbors have acknowledged
-    /// them.
+    /// them. Committed messages that all readers have are removed too.
     pub(super) fn confirm(&mut self, through: Sequence) {
+        let through = through.max(self.read.min(self.committed));
         self.confirmed = self.confirmed.max(through.min(self.accepted));
         while let Some((last, bytes)) = self.unconfirmed.front() {
             if *last > self.confirmed {
@@ -351,17 +381,19 @@ impl Outgoing {
 mod tests {
     use super::*;
 
+    const PUSH: Sending = Sending::Push(BATCH_BYTES_MAX);
+
     #[test]
     fn messages_published_while_a_batch_is_being_signed_share_the_next_batch() {
         let mut outgoing = Outgoing::default();
         outgoing.accept(Unsent::new(Bytes::new(), Bytes::from_static(b"1")));
-        assert!(outgoing.next_batch(Time::ZERO, 0).is_some());
+        assert!(outgoing.next_batch(Time::ZERO, 0, PUSH).is_some());
         for _ in 0..3 {
             outgoing.accept(Unsent::new(Bytes::new(), Bytes::from_static(b"x")));
         }
-        assert!(outgoing.next_batch(Time::ZERO, 0).is_none(), "one at a time, so that order is kept");
+        assert!(outgoing.next_batch(Time::ZERO, 0, PUSH).is_none(), "one at a time, so that order is kept");
         assert_eq!(outgoing.take_signing().unwrap().sign(None).last().get(), 1);
-        outgoing.next_batch(Time::ZERO, 0);
+        outgoing.next_batch(Time::ZERO, 0, PUSH);
         let batch = outgoing.take_signing().unwrap().sign(None);
         assert_eq!((batch.first().get(), batch.last().get()), (2, 4));
     }
@@ -372,7 +404,7 @@ mod tests {
         for _ in 0..BURST {
             outgoing.accept(Unsent::new(Bytes::new(), Bytes::from_static(b"x")));
             assert_eq!(outgoing.gather_until(Time::ZERO), None, "the first ones go at once");
-            outgoing.next_batch(Time::ZERO, 0);
+            outgoing.next_batch(Time::ZERO, 0, PUSH);
             outgoing.flooded = outgoing.take_signing().unwrap().sign(None).last();
         }
         outgoing.accept(Unsent::new(Bytes::new(), Bytes::from_static(b"x")));
@@ -391,7 +423,7 @@ mod tests {
         let mut outgoing = Outgoing::default();
         for _ in 0..100 {
             outgoing.accept(Unsent::new(Bytes::new(), Bytes::from(vec![0; FULL_BATCH_BYTES])));
-            outgoing.next_batch(Time::ZERO, 0);
+            outgoing.next_batch(Time::ZERO, 0, PUSH);
             outgoing.flooded = outgoing.take_signing().unwrap().sign(None).last();
         }
         outgoing.accept(Unsent::new(Bytes::new(), Bytes::from_static(b"x")));
@@ -406,7 +438,7 @@ mod tests {
         }
         outgoing.accept(Unsent::new(Bytes::new(), Bytes::from(vec![0; BATCH_BYTES_MAX * 2])));
         let mut counts = Vec::new();
-        while outgoing.next_batch(Time::ZERO, 0).is_some() {
+        while outgoing.next_batch(Time::ZERO, 0, PUSH).is_some() {
             counts.push(outgoing.take_signing().unwrap().sign(None).count());
         }
         assert_eq!(counts, [1, 1, 1, 1]);
@@ -419,7 +451,7 @@ mod tests {
             outgoing.accept(Unsent::new(if n < 30 { Bytes::new() } else { "key".into() }, "x".into()));
         }
         let mut counts = Vec::new();
-        while outgoing.next_batch(Time::ZERO, 0).is_some() {
+        while outgoing.next_batch(Time::ZERO, 0, PUSH).is_some() {
             let batch = outgoing.take_signing().unwrap().sign(None);
             counts.push((batch.count(), batch.keys().count()));
         }
@@ -438,7 +470,7 @@ mod tests {
             let mut outgoing = Outgoing::default();
             (0..2000).for_each(|_| _ = outgoing.accept(message.clone()));
             assert_eq!(outgoing.unconfirmed_bytes, 2000 * message.size().max(MESSAGE_COST_MIN));
-            let batch = outgoing.next_batch(Time::ZERO, 0).unwrap().clone().sign(None);
+            let batch = outgoing.next_batch(Time::ZERO, 0, PUSH).unwrap().clone().sign(None);
             assert_eq!((batch.count(), batch.attributes(batch.last())), (first_batch, message.attributes));
             assert!(!batch.is_bulk());
         };
@@ -453,9 +485,9 @@ mod tests {
         let mut outgoing = Outgoing::default();
         outgoing.accept(Unsent::new(Bytes::new(), "plain".into()));
         outgoing.accept(with_header("", 1));
-        outgoing.next_batch(Time::ZERO, 0);
+        outgoing.next_batch(Time::ZERO, 0, PUSH);
         outgoing.restart(Vec::new());
-        let batch = outgoing.next_batch(Time::ZERO, 0).unwrap().clone().sign(None);
+        let batch = outgoing.next_batch(Time::ZERO, 0, PUSH).unwrap().clone().sign(None);
         let attributes = [batch.first(), batch.last()].map(|sequence| batch.attributes(sequence));
         assert_eq!(attributes, [Attributes::NONE, with_header("", 1).attributes]);
     }
@@ -480,13 +512,13 @@ mod tests {
         for payload in ["committed", "evicted", "signed", "signing"] {
             signed.extend(outgoing.take_signing().map(|batch| Arc::new(batch.sign(None))));
             outgoing.accept(Unsent::new("key".into(), payload.into()));
-            outgoing.next_batch(Time::ZERO, 0);
+            outgoing.next_batch(Time::ZERO, 0, PUSH);
         }
         assert_eq!(outgoing.unconfirmed_bytes, 4 * BATCH_COST_MIN);
         outgoing.accept(Unsent::new("key".into(), "gathered".into()));
         outgoing.committed = Sequence::ZERO.next();
         outgoing.restart(signed.split_off(2));
-        let batch = outgoing.next_batch(Time::ZERO, 0).unwrap().clone().sign(None);
+        let batch = outgoing.next_batch(Time::ZERO, 0, PUSH).unwrap().clone().sign(None);
         let payloads: Vec<_> = batch.keys().filter_map(|(sequence, _)| batch.payload_of(sequence)).collect();
         assert_eq!(payloads, ["signed", "signing", "gathered"]);
         assert_eq!(batch.first().get(), 2);
@@ -499,7 +531,7 @@ mod tests {
             outgoing.accept(Unsent { stamp_ms, ..Unsent::new(Bytes::new(), "x".into()) });
         }
         let mut batches = Vec::new();
-        while outgoing.next_batch(Time::ZERO, 5000).is_some() {
+        while outgoing.next_batch(Time::ZERO, 5000, PUSH).is_some() {
             let batch = outgoing.take_signing().unwrap().sign(None);
             batches.push((batch.count(), batch.published_ms()));
         }

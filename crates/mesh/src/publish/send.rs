@@ -12,8 +12,9 @@ use peerchannel_wire::{
 
 use super::acks::commits_alone;
 use super::budget::Cost;
+use super::congestion::Sending;
 use super::hold::Held;
-use super::outgoing::{Unsent, window_cost};
+use super::outgoing::{Outgoing, Unsent, window_cost};
 use super::{Env, Publisher};
 use crate::broadcast::broadcast_env;
 use crate::context::{Context, Job, Leaving, Timer};
@@ -234,22 +235,40 @@ impl Publisher {
 
     /// Requests the signature of a channel's next batch, unless the batch must wait.
     pub(crate) fn sign_next(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) {
-        if !self.coalesces(env, now, channel) && !self.queue_if_blocked(env, now, channel) {
-            self.sign_batch(env, now, channel);
+        if let Some(sending) = self.sending_now(env, now, channel)
+            && !self.queue_if_blocked(env, now, channel)
+        {
+            self.sign_batch(env, now, channel, sending);
         }
     }
 
-    /// Returns whether a channel's next batch must wait, either to collect more messages or because too many
-    /// bytes are in flight. If so, sets a timer to sign the batch later.
-    pub(super) fn coalesces(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) -> bool {
+    /// Returns how a channel's next batch is sent, or `None` if it must wait to collect more messages or because of
+    /// congestion. A timer or an acknowledgement then ends the wait.
+    pub(super) fn sending_now(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        channel: &ChannelName,
+    ) -> Option<Sending> {
         let gathers = self.publishing.channels.get(channel).and_then(|outgoing| outgoing.gather_until(now));
-        let Some(until) = gathers.or_else(|| self.waits_for_window(env, now, channel)) else { return false };
-        env.cx.timers.set_by(Timer::Sign(channel.clone()), until);
-        true
+        match gathers.map_or_else(|| self.next_sending(env, now, channel), Sending::WaitUntil) {
+            Sending::WaitUntil(until) => {
+                env.cx.timers.set_by(Timer::Sign(channel.clone()), until);
+                None
+            }
+            Sending::WaitForSeed => None,
+            sending => Some(sending),
+        }
     }
 
-    /// Requests the signature of a channel's next batch, bypassing coalescing and the send budget.
-    pub(super) fn sign_batch(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) {
+    /// Requests the signature of a channel's next batch, bypassing the send budget.
+    pub(super) fn sign_batch(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        channel: &ChannelName,
+        sending: Sending,
+    ) {
         if env.epochs.recovery().holds_messages() {
             return;
         }
@@ -258,13 +277,15 @@ impl Publisher {
         let lane = self.next_cost(channel).map(|cost| cost.lane);
         let cut = self.publishing.update(channel, |outgoing| {
             let gathered = outgoing.gathered_bytes();
-            let batch = outgoing.next_batch(now, published_ms)?;
+            let batch = outgoing.next_batch(now, published_ms, sending)?;
             let transcript = env.cx.config.origin_auth.then(|| batch.transcript(&env.cx.me.mesh, &stream));
-            let cost = lane.map(|lane| Cost::of_signing(lane, gathered - outgoing.gathered_bytes()));
+            let bytes = gathered - outgoing.gathered_bytes();
+            let cost = lane.map(|lane| Cost::of_signing(lane, bytes));
             outgoing.signing_cost = cost;
-            Some((transcript, cost))
+            Some((transcript, cost, (outgoing.last_batched(), bytes)))
         });
-        let Some((transcript, cost)) = cut.flatten() else { return };
+        let Some((transcript, cost, messages)) = cut.flatten() else { return };
+        self.note_batch(env, now, channel, sending, messages);
         self.publishing.budget.note_signing(cost);
         if let Some(transcript) = transcript {
             let job = env.cx.jobs.add(Job::SignBatch(channel.clone()));
@@ -305,8 +326,9 @@ impl Publisher {
         self.publishing.budget.note_signed(cost);
         env.cx.stats.batches_sent += 1;
         self.publishing.note_flooded(channel, batch.last(), window_cost(&batch));
-        let (forwarder, last) = (self.choose_forwarder(env, now, channel, &batch), batch.last());
-        let flood = env.broadcast.send_own(&mut broadcast_env!(env), now, channel, batch, forwarder);
+        let last = batch.last();
+        let confirmed = self.publishing.position(channel, Outgoing::confirmed).unwrap_or_default();
+        let flood = env.broadcast.send_own(&mut broadcast_env!(env), now, channel, batch, confirmed);
         self.publishing.budget.note_sent(&flood);
         self.start_slow_check(env, now);
         self.call_after_batch(env, now, channel);

@@ -1,11 +1,13 @@
 //! The publish window and channel priorities: how much may be in flight before a publisher must wait.
 //!
-//! Background channels yield to all others. They get only half of the window, and use the bulk lane of every
+//! A busy channel cannot block a quiet one, because both windows have a reserve that only channels with little in
+//! flight may use. Background channels yield to all others. They get only half of the window, and use the bulk lane of every
 //! link (docs/protocol.md section 4.6).
 
 use peerchannel_wire::limits::INTERACTIVE_BODY_MAX;
 use peerchannel_wire::{ChannelName, Features};
 
+use super::outgoing::Outgoing;
 use super::{Env, Publisher};
 use crate::broadcast::is_sent_in_chunks;
 use crate::context::Context;
@@ -13,6 +15,9 @@ use crate::links::{Level, Link};
 use crate::output::Event;
 use crate::publish_error::PublishError;
 use crate::time::Time;
+
+/// A window divided by this number is the size of its reserve.
+const RESERVE_DIVISOR: u64 = 8;
 
 /// The priority of a channel relative to the other channels that this node publishes in.
 ///
@@ -32,15 +37,15 @@ impl Priority {
     const ALL: [Self; 2] = [Self::Normal, Self::Background];
 }
 
-/// For each priority, the size of the smallest message that was rejected by backpressure. The size determines
-/// when to emit `Event::PublishReady`.
+/// For each priority, the size of the largest message that was rejected by backpressure. `Event::PublishReady` waits
+/// until it fits, since smaller messages could otherwise take the space forever.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RejectedSizes([Option<usize>; 2]);
 
 impl RejectedSizes {
     fn note(&mut self, priority: Priority, size: usize) {
-        let smallest = &mut self.0[priority as usize];
-        *smallest = Some(smallest.map_or(size, |smallest| smallest.min(size)));
+        let largest = &mut self.0[priority as usize];
+        *largest = (*largest).max(Some(size));
     }
 
     pub(super) fn any(self) -> bool {
@@ -107,7 +112,7 @@ impl Publisher {
             return Ok(());
         }
         self.count_active_publishers(env, now);
-        if !self.has_capacity(env, priority, size) {
+        if !self.has_capacity(env, channel, priority, size) {
             self.publishing.rejected.note(priority, size);
             self.start_slow_check(env, now);
             self.call_if_blocked(env, now);
@@ -116,15 +121,21 @@ impl Publisher {
         Ok(())
     }
 
-    fn has_capacity(&self, env: &Env<'_>, priority: Priority, size: usize) -> bool {
+    fn has_capacity(&self, env: &Env<'_>, channel: &ChannelName, priority: Priority, size: usize) -> bool {
         let (window, far) = (env.cx.config.publish_window_bytes, self.mesh_window(env.cx));
         let (unconfirmed, unreached) = (self.window_bytes(env), self.publishing.unreached_bytes());
-        let fits = unconfirmed + size <= window && unreached + size as u64 <= far;
+        let own = self.publishing.channels.get(channel);
+        let own_unconfirmed = own.map_or(0, |own| own.unconfirmed_bytes);
+        let own_unreached = own.map_or(0, Outgoing::unreached_bytes);
+        let fits = fits(size, window as u64, unconfirmed as u64, own_unconfirmed as u64)
+            && fits(size, far, unreached, own_unreached);
         // Background channels get half of each window. A larger message may be in flight alone.
         let (near, spread) = self.publishing.in_background();
         let near = near.min(unconfirmed);
         let in_share = priority == Priority::Normal
-            || (near == 0 || near + size <= window / 2) && (spread == 0 || spread + size as u64 <= far / 2);
+            || unconfirmed + size <= window
+                && (near == 0 || near + size <= window / 2)
+                && (spread == 0 || spread + size as u64 <= far / 2);
         fits && in_share && !self.queues_are_high(env, priority, size)
     }
 
@@ -177,4 +188,14 @@ impl Publisher {
             && self.has_mesh_window_capacity(env.cx)
             && !self.queues_are_high(env, priority, size)
     }
+}
+
+/// Returns whether a message of `size` bytes fits into a window of which `used` bytes are in flight, `own` of them in the
+/// message's channel.
+///
+/// A channel may use as much of the reserve as it leaves free, so some always remains for a quieter one (dynamic
+/// thresholds: Choudhury and Hahne 1998).
+const fn fits(size: usize, window: u64, used: u64, own: u64) -> bool {
+    let size = size as u64;
+    used + size <= window || (used + size) + (own + size) <= window + window / RESERVE_DIVISOR
 }

@@ -51,7 +51,7 @@ impl Driver {
             }
             Command::SetPriority { channel, priority, reply } => {
                 cx.core.with(|core, _| core.set_priority(&channel, priority));
-                self.publishing.requeue(&cx.core);
+                self.publishing.resume(&cx.core);
                 let _ = reply.send(());
             }
             Command::TakeCustody(channel) => cx.core.with(|core, _| core.add_custody_channel(channel)),

@@ -76,7 +76,7 @@ const METRICS: &[Metric] = &[
     gauge("peerchannel_members", |s| s.mesh.members, "Active members, including this node"),
     total("peerchannel_messages_published_total", |s| s.mesh.published, "Messages published by this node"),
     total("peerchannel_batches_sent_total", |s| s.mesh.batches_sent, "Batches of reliable messages sent by this node"),
-    total("peerchannel_batches_striped_total", |s| s.mesh.batches_striped, "Batches sent to one neighbor to forward to the others"),
+    total("peerchannel_batches_striped_total", |s| s.mesh.batches_striped, "Batches sent to one neighbor, from which the others pull them"),
     total("peerchannel_messages_delivered_total", |s| s.mesh.delivered, "Messages from other members delivered to the application"),
     total("peerchannel_messages_missing_total", |s| s.mesh.gaps, "Messages that live repair gave up on: gaps, unless an archive has them"),
     total("peerchannel_messages_duplicate_total", |s| s.mesh.duplicates, "Duplicate messages received"),

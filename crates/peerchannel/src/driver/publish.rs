@@ -1,9 +1,9 @@
 //! Handling of publish commands, including the queue for those that backpressure blocks.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use peerchannel_mesh::{Node, Priority, PublishError as Rejection, Time, Unsent};
+use peerchannel_mesh::{Node, PublishError as Rejection, Time, Unsent};
 use peerchannel_wire::limits::{HOPS_MAX, KEY_MAX, SEQUENCE_MAX};
 use peerchannel_wire::{
     AsideContent, AsideKind, ChannelName, LinkNumber, Sequence, Signature, StreamId, UnsignedAside, Volatile,
@@ -17,19 +17,17 @@ use crate::types::PublishError;
 /// this overhead fit into a datagram, the exact size need not be calculated.
 const VOLATILE_OVERHEAD: usize = 384;
 
-/// The blocked publishes, in call order.
+/// The blocked publishes. Those of one channel keep their call order, and block no other channel.
 #[derive(Default)]
 pub(super) struct Publishing {
-    normal: Blocked,
-    /// Publishes in background channels, queued separately so that they never block others.
-    background: Blocked,
-    /// Whether the core has reported free capacity since the queues were last retried.
+    // Holds at most `BLOCKED_MAX` requests, of which half may have been cancelled.
+    blocked: VecDeque<PublishRequest>,
+    /// Whether the core has reported free capacity since the requests were last retried.
     is_ready: bool,
 }
 
-// Holds at most twice `PUBLISHERS_MAX` requests, of which half may have been cancelled.
-#[derive(Default)]
-struct Blocked(VecDeque<PublishRequest>);
+/// Twice the number of permits for blocked publishes, of normal and of background priority.
+const BLOCKED_MAX: usize = 4 * PUBLISHERS_MAX;
 
 impl Publishing {
     /// Publishes a message, or queues or rejects it if the core is busy.
@@ -48,31 +46,16 @@ impl Publishing {
             let _ = request.reply.send(result);
             return;
         }
-        let waiting = self.queue_for(core, &request.channel);
-        if waiting.0.is_empty() {
+        if !self.blocked.iter().any(|earlier| earlier.channel == request.channel) {
             if let Some(request) = try_publish(core, request) {
-                waiting.add(request);
+                self.add(request);
             }
         } else if request.when_busy == WhenBusy::Wait {
-            waiting.add(request);
+            self.add(request);
         } else {
             // The request would have to wait behind earlier ones.
             let _ = request.reply.send(Err(Rejection::Busy.into()));
         }
-    }
-
-    /// Moves the blocked publishes to the right queues after a channel's priority changed, and retries them.
-    pub(super) fn requeue(&mut self, core: &SharedCore) {
-        let waiting: Vec<_> = self.normal.0.drain(..).chain(self.background.0.drain(..)).collect();
-        for request in waiting {
-            self.queue_for(core, &request.channel).add(request);
-        }
-        self.resume(core);
-    }
-
-    fn queue_for(&mut self, core: &SharedCore, channel: &ChannelName) -> &mut Blocked {
-        let priority = core.with(|core, _| core.priority(channel));
-        if priority == Priority::Background { &mut self.background } else { &mut self.normal }
     }
 
     /// Records that the core accepts messages again.
@@ -90,29 +73,26 @@ impl Publishing {
         is_ready
     }
 
-    fn resume(&mut self, core: &SharedCore) {
-        self.normal.resume(core);
-        self.background.resume(core);
+    /// Retries the blocked publishes.
+    pub(super) fn resume(&mut self, core: &SharedCore) {
+        let mut busy = BTreeSet::new();
+        for request in std::mem::take(&mut self.blocked) {
+            let blocked =
+                if busy.contains(&request.channel) { Some(request) } else { try_publish(core, request) };
+            if let Some(request) = blocked {
+                busy.insert(request.channel.clone());
+                self.blocked.push_back(request);
+            }
+        }
     }
-}
 
-impl Blocked {
     /// Queues a request. A caller that cancels releases its permit, but its request stays in the queue. Such
     /// requests are purged when the queue reaches its limit.
     fn add(&mut self, request: PublishRequest) {
-        if self.0.len() >= 2 * PUBLISHERS_MAX {
-            self.0.retain(|request| !request.reply.is_closed());
+        if self.blocked.len() >= BLOCKED_MAX {
+            self.blocked.retain(|request| !request.reply.is_closed());
         }
-        self.0.push_back(request);
-    }
-
-    fn resume(&mut self, core: &SharedCore) {
-        while let Some(request) = self.0.pop_front() {
-            if let Some(request) = try_publish(core, request) {
-                self.0.push_front(request);
-                return;
-            }
-        }
+        self.blocked.push_back(request);
     }
 }
 
@@ -195,7 +175,7 @@ mod tests {
 
     #[test]
     fn cancelled_publishes_do_not_accumulate_in_the_queue_of_blocked_publishes() {
-        let mut waiting = Blocked::default();
+        let mut waiting = Publishing::default();
         let request = || {
             let (reply, answer) = oneshot::channel();
             let channel = ChannelName::new("c").unwrap();
@@ -220,9 +200,9 @@ mod tests {
             let (cancelled, answer) = request();
             drop(answer);
             waiting.add(cancelled);
-            assert!(waiting.0.len() <= 2 * PUBLISHERS_MAX);
+            assert!(waiting.blocked.len() <= BLOCKED_MAX);
         }
-        assert!(waiting.0.front().is_some_and(|request| !request.reply.is_closed()));
+        assert!(waiting.blocked.front().is_some_and(|request| !request.reply.is_closed()));
         drop(active);
     }
 }

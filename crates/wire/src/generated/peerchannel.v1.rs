@@ -1647,7 +1647,7 @@ impl ExpulsionsKind {
 pub struct Extension {
     #[prost(
         oneof = "extension::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 14, 15, 16"
+        tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 14, 15, 16, 17, 18"
     )]
     pub kind: ::core::option::Option<extension::Kind>,
 }
@@ -1676,7 +1676,7 @@ pub mod extension {
         /// Feature *epoch recovery* (features bit 20). May precede a Refuse.
         #[prost(message, tag = "10")]
         EpochNotice(super::EpochNotice),
-        /// Feature *stripes* (features bit 11).
+        /// Feature *stripes* (features bit 11), which only releases 0.3.0 and 0.4.0 offer.
         #[prost(message, tag = "11")]
         Stripe(super::Stripe),
         /// Feature *expulsions* (features bit 12).
@@ -1691,7 +1691,20 @@ pub mod extension {
         Selected(super::Selected),
         #[prost(message, tag = "16")]
         Backbone(super::Backbone),
+        /// Feature *swarm* (features bit 15).
+        #[prost(message, tag = "17")]
+        Have(super::Have),
+        /// Asks for a `Have` of the swarmed batches with these messages.
+        #[prost(message, tag = "18")]
+        Want(super::StreamRange),
     }
+}
+/// Offers swarmed batches, which the receiver may pull. For their origin, it acknowledges them.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Have {
+    /// The messages of each batch.
+    #[prost(message, repeated, tag = "1")]
+    pub batches: ::prost::alloc::vec::Vec<StreamRange>,
 }
 /// Announces that the sender sends one of its own batches to a single neighbor, which forwards the
 /// batch to the other neighbors.
@@ -1900,6 +1913,10 @@ pub struct BatchHeader {
     /// the field without reading it.
     #[prost(bytes = "bytes", tag = "7")]
     pub attributes: ::prost::bytes::Bytes,
+    /// Members offer and pull the batch instead of pushing it, and send it on the bulk lane. Older
+    /// nodes push it along the origin's tree.
+    #[prost(bool, tag = "8")]
+    pub swarm: bool,
 }
 /// The last message that an earlier run sent in a channel. Release 0.3.0 reads it as a `Position`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

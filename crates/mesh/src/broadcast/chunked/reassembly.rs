@@ -296,6 +296,10 @@ impl Reassembly {
         }
         // Before the first chunk, one source is enough: the first to send is retained.
         let parts = if self.has_begun() { SOURCES_MAX.min(eligible.len()) } else { 1 };
+        if !self.has_begun() {
+            // Neighbors that have only the manifest may be waiting for each other.
+            eligible.sort_by_key(|(_, index)| !self.sources[*index].whole);
+        }
         let shares = open.split(parts);
         eligible.iter().zip(shares).map(|((_, index), share)| self.ask(*index, share, now)).collect()
     }

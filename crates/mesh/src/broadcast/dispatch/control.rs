@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use peerchannel_wire::{
-    ChunkPull, ChunksLater, DigestRange, NodeId, Position, Sequence, StreamId, StreamRange, StreamTimeline,
-    Tree, TreeProbe,
+    ChunkPull, ChunksLater, DigestRange, Position, Sequence, StreamId, StreamRange, StreamTimeline, Tree,
+    TreeProbe,
 };
 
-use super::{Broadcast, recovery_parts, striping_parts};
+use super::{Broadcast, recovery_parts};
 use crate::broadcast::baseline::TimelineOutcome;
 use crate::broadcast::env::{BroadcastEvent, Env};
 use crate::broadcast::repair::Advertised;
-use crate::broadcast::stripes::verify_sender;
 use crate::broadcast::tree::Grafted;
 use crate::context::Context;
 use crate::input::LinkId;
@@ -88,6 +87,12 @@ impl Broadcast {
         reason: GapReason,
     ) {
         self.recovery.on_refused_range(env, &mut recovery_parts!(self), now, from, ranges, reason);
+        if reason == GapReason::Gone {
+            for range in ranges {
+                self.downloads.on_gone(env.links, from, range);
+            }
+            self.fill_pipelines(env, now);
+        }
     }
 
     pub(crate) fn on_chunk_pull(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, pull: ChunkPull) {
@@ -96,29 +101,6 @@ impl Broadcast {
 
     pub(crate) fn on_chunks_later(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, later: ChunksLater) {
         self.chunks.on_chunks_later(env, now, from, later);
-    }
-
-    pub(crate) fn on_stripe(
-        &mut self,
-        env: &mut Env<'_>,
-        now: Time,
-        from: LinkId,
-        messages: StreamRange,
-        forwarder: NodeId,
-    ) {
-        let (stream, first, last) = (messages.stream(), messages.first(), messages.last());
-        if !verify_sender(env, from, stream) {
-            return;
-        }
-        self.recovery.note_source(
-            env,
-            &mut recovery_parts!(self),
-            now,
-            from,
-            stream,
-            Advertised::partial(first, last),
-        );
-        self.striping.on_notice(env, &mut striping_parts!(self), now, from, messages, forwarder);
     }
 
     pub(crate) fn on_baseline(

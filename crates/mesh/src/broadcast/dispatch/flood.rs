@@ -7,14 +7,15 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use peerchannel_wire::{Flood, NodeId, Route, Sequence, StreamId};
+use peerchannel_wire::{Features, Flood, NodeId, Route, Sequence, StreamId};
 
-use super::{Broadcast, recovery_parts, striping_parts};
+use super::{Broadcast, recovery_parts};
 use crate::broadcast::baseline::{is_presumed_history, skip_if_history};
 use crate::broadcast::chunked::is_sent_in_chunks;
 use crate::broadcast::env::{BroadcastEvent, Env};
 use crate::broadcast::repair::compare_with_parent;
 use crate::broadcast::stream::{BatchArrival, Evidence, FollowError, Inserted, Loss};
+use crate::broadcast::swarm::range_of;
 use crate::context::Job;
 use crate::input::LinkId;
 use crate::membership::Certification;
@@ -24,6 +25,18 @@ use crate::time::Time;
 
 impl Broadcast {
     pub(crate) fn on_flood(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: Flood) {
+        if flood.batch.is_swarmed()
+            && let Some(batch) = range_of(&flood)
+        {
+            self.downloads.on_arrival(env.links, now, from, &batch);
+            self.receive(env, now, from, flood);
+            self.fill_pipelines(env, now);
+        } else {
+            self.receive(env, now, from, flood);
+        }
+    }
+
+    fn receive(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: Flood) {
         let (first, last) = (flood.batch.first(), flood.batch.last());
         let now_ms = env.cx.wall_ms(now);
         if flood.stream.origin == env.cx.me.node && flood.stream.epoch >= env.cx.me.epoch {
@@ -78,7 +91,6 @@ impl Broadcast {
         // overtake one that is being verified.
         if inbound.is_proven()
             && !inbound.has_pending_verification()
-            && !inbound.flow().is_striped(first)
             && can_rely_on_link(env, from, &flood)
             && !self.tree.would_push(env, now, &flood)
         {
@@ -103,7 +115,13 @@ impl Broadcast {
             .and_then(|inbound| inbound.end_verifying(flood.batch.first()))
             .unwrap_or_default();
         if valid {
-            return self.accept(env, now, flood, Proof::Signature, &sources, &[]);
+            let is_swarmed = flood.batch.is_swarmed();
+            self.accept(env, now, flood, Proof::Signature, &sources, &[]);
+            if is_swarmed {
+                // The hold-back buffer may have room again.
+                self.fill_pipelines(env, now);
+            }
+            return;
         }
         env.cx.stats.bad_signatures += 1;
         // Every node verifies before it forwards, so the sender of this copy is at fault. Copies from other
@@ -126,7 +144,7 @@ impl Broadcast {
         sources: &[LinkId],
         forwarded_to: &[LinkId],
     ) {
-        let is_bulk = flood.is_bulk();
+        let is_swarmed = flood.batch.is_swarmed();
         let Flood { stream, hops, route, batch } = flood;
         let hops = hops.saturating_add(1);
         let now_ms = env.cx.wall_ms(now);
@@ -136,7 +154,7 @@ impl Broadcast {
                 self.streams.roll_back(&stream, (batch.first(), batch.last()), sources);
             }
             Ok(inbound) if !inbound.has_all(batch.first(), batch.last()) => {
-                inbound.flow_mut().note_arrived(batch.last(), is_bulk);
+                inbound.flow_mut().note_arrived(&batch);
             }
             Err(FollowError::Full) => return self.streams.refuse_stream(env.cx, now, &stream),
             Ok(_) | Err(FollowError::Stale | FollowError::Unselected) => return,
@@ -161,7 +179,7 @@ impl Broadcast {
             if fresh > 0 {
                 env.policy.note_first_copies(env.links, now, *first, fresh);
             }
-            if !self.streams.is_striped(&stream, batch.first()) {
+            if !is_swarmed {
                 self.tree.note_first_copy(env, *first, stream.origin, route);
             }
         }
@@ -184,9 +202,9 @@ impl Broadcast {
                 };
                 let flood = Flood { stream: stream.clone(), hops, route, batch };
                 relayed = match proof {
+                    _ if is_swarmed => self.offer_swarmed(env, now, &flood, &have),
                     Proof::Signature => {
-                        self.striping.forward_striped(env, &mut striping_parts!(self), now, &flood, &have)
-                            || self.tree.forward(env, &self.streams, &mut self.chunks, now, &flood, &have)
+                        self.tree.forward(env, &self.streams, &mut self.chunks, now, &flood, &have)
                             || !forwarded_to.is_empty()
                     }
                     Proof::Link => self.tree.announce_only(env, &self.streams, now, &flood, &have),
@@ -194,11 +212,14 @@ impl Broadcast {
             }
         }
         // On a shared tree, this node may have to relay the next message without notice.
-        let used = relayed || route != Route::OwnTree;
+        // A node that has opted out would not notice which swarmed batches have keys.
+        let used = relayed || route != Route::OwnTree || (is_swarmed && keyed);
+        let parent = if is_swarmed { self.suppressor_in_swarm(&stream) } else { None };
+        let suppressors = if is_swarmed { parent.as_slice() } else { sources };
         // Keyed messages are pushed to all members, so they never count towards suppression.
         if fresh > 0
             && (used || !keyed)
-            && self.tree.update_suppression(env, &mut self.streams, &stream, sources, used)
+            && self.tree.update_suppression(env, &mut self.streams, &stream, suppressors, used)
         {
             self.recovery.resume_streams(env, &mut recovery_parts!(self), now, std::slice::from_ref(&stream));
         }
@@ -246,8 +267,8 @@ impl Broadcast {
     /// the broadcast tree.
     fn on_duplicate(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: &Flood) {
         let was_asked_for = self.recovery.expects_duplicate(env.links, from);
-        let is_striped = self.streams.is_striped(&flood.stream, flood.batch.first());
-        if !was_asked_for && !is_striped && !self.tree.uses_fallback_push(env, now, flood) {
+        let was_pulled = flood.batch.is_swarmed() && env.links.supports(from, Features::SWARM);
+        if !was_asked_for && !was_pulled && !self.tree.uses_fallback_push(env, now, flood) {
             self.tree.prune_on_duplicate(env, now, from, flood.stream.origin, flood.route);
         }
         self.recovery.count_duplicates(env, now, from, flood.batch.count());
@@ -294,7 +315,10 @@ impl Broadcast {
 
 /// Returns whether a batch came directly from its publisher, and is of a kind that may be retained unverified.
 fn can_rely_on_link(env: &Env<'_>, from: LinkId, Flood { stream, batch, .. }: &Flood) -> bool {
+    // Other neighbors will pull a swarmed batch.
+    let is_relayed = batch.is_swarmed() && env.links.flooding().any(|link| link.id != from);
     env.store.can_defer(batch)
+        && !is_relayed
         && !is_sent_in_chunks(batch.payload_bytes())
         && env
             .links

@@ -73,6 +73,8 @@ impl Broadcast {
         let grafts = self.tree.on_neighbor_down(env.links, id);
         self.recovery.send_grafts(env, &mut recovery_parts!(self), now, grafts);
         self.update_selection(env, now);
+        self.downloads.remove_link(id);
+        self.fill_pipelines(env, now);
     }
 
     pub(crate) fn reassign_chunks(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
@@ -89,7 +91,8 @@ impl Broadcast {
         self.baseline.remove_link(id);
         self.chunks.remove_link(id);
         self.tree.remove_link(id);
-        self.striping.remove_link(id);
+        self.seeding.remove_link(id);
+        self.downloads.remove_link(id);
         self.exchange.remove_link(id);
         self.backbone.remove_link(id);
         self.recovery.remove_link(id);
@@ -128,6 +131,7 @@ impl Broadcast {
             self.advance(env, now, &stream);
         }
         self.recovery.send_digests(env, &mut recovery_parts!(self), now);
+        self.fill_pipelines(env, now);
     }
 
     pub(crate) fn note_online(&mut self, now: Time) {

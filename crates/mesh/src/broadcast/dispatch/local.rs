@@ -8,10 +8,9 @@ use peerchannel_wire::{
     Batch, ChannelName, ChannelPattern, Channels, Flood, NodeId, Route, Sequence, StreamId, StreamRange,
 };
 
-use super::{Broadcast, recovery_parts, striping_parts};
+use super::{Broadcast, recovery_parts};
 use crate::broadcast::env::{BroadcastEvent, Env};
 use crate::broadcast::repair::{Advertised, request_positions};
-use crate::broadcast::stripes::send_striped;
 use crate::broadcast::tree::Interest;
 use crate::context::{Context, MessageId, Moment};
 use crate::input::LinkId;
@@ -28,24 +27,23 @@ impl Broadcast {
         self.tree.own_route(env, now)
     }
 
-    /// Retains and sends a batch that this node published. If `forwarder` is set, the batch is sent to that
-    /// neighbor, which relays it to the other neighbors. Otherwise the batch is broadcast on this node's
-    /// current route.
+    /// Retains a batch that this node has published, and sends it on this node's current route or to the swarm.
+    /// `confirmed` is the channel's last message that has left the publish window.
     pub(crate) fn send_own(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
         channel: &ChannelName,
         batch: Arc<Batch>,
-        forwarder: Option<LinkId>,
+        confirmed: Sequence,
     ) -> Flood {
         self.streams.record_sent(channel, batch.last());
         let (stream, route) = (env.cx.own_stream(channel), self.tree.own_route(env, now));
         env.store.keep(&stream, Retained { batch: batch.clone(), hops: 0, route });
         self.recovery.note_activity(env, now);
         let flood = Flood { stream, hops: 0, route, batch };
-        if let Some(forwarder) = forwarder {
-            send_striped(env, &mut striping_parts!(self), now, &flood, forwarder);
+        if flood.batch.is_swarmed() {
+            self.seed_own(env, now, &flood, confirmed);
         } else {
             self.tree.forward(env, &self.streams, &mut self.chunks, now, &flood, &[]);
         }

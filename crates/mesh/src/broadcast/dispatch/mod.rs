@@ -9,6 +9,7 @@ mod large;
 mod lifecycle;
 mod local;
 mod selection;
+mod swarm;
 mod timers;
 
 use std::collections::VecDeque;
@@ -19,7 +20,7 @@ use crate::broadcast::env::{BroadcastEvent, Env};
 use crate::broadcast::repair::LossRecovery;
 use crate::broadcast::selection::{Backbone, Exchange, Selector};
 use crate::broadcast::stream::StreamTable;
-use crate::broadcast::stripes::Striping;
+use crate::broadcast::swarm::{Downloads, Seeding};
 use crate::broadcast::tree::Plumtree;
 use crate::broadcast::uncertified::UncertifiedBatches;
 use crate::context::{Context, Depth};
@@ -32,25 +33,14 @@ pub(crate) struct Broadcast {
     baseline: JoinBaseline,
     chunks: ChunkTransfers,
     tree: Plumtree,
-    striping: Striping,
+    seeding: Seeding,
+    downloads: Downloads,
     selector: Selector,
     exchange: Exchange,
     backbone: Backbone,
     recovery: LossRecovery,
     events: VecDeque<BroadcastEvent>,
 }
-
-/// Borrows the fields of a [`Broadcast`] that [`Striping`] depends on.
-macro_rules! striping_parts {
-    ($owner:expr) => {
-        $crate::broadcast::stripes::StripingParts {
-            streams: &mut $owner.streams,
-            chunks: &mut $owner.chunks,
-            tree: &mut $owner.tree,
-        }
-    };
-}
-use striping_parts;
 
 /// Borrows the fields of a [`Broadcast`] that [`LossRecovery`] depends on.
 macro_rules! recovery_parts {
@@ -60,7 +50,7 @@ macro_rules! recovery_parts {
             baseline: &mut $owner.baseline,
             chunks: &mut $owner.chunks,
             tree: &mut $owner.tree,
-            striping: &mut $owner.striping,
+            downloads: &$owner.downloads,
             events: &mut $owner.events,
         }
     };
@@ -75,7 +65,8 @@ impl Broadcast {
             baseline: JoinBaseline::new(cx.started),
             chunks: ChunkTransfers::default(),
             tree: Plumtree::default(),
-            striping: Striping::default(),
+            seeding: Seeding::default(),
+            downloads: Downloads::default(),
             selector: Selector::default(),
             exchange: Exchange::default(),
             backbone: Backbone::default(),
@@ -102,7 +93,8 @@ impl Broadcast {
         self.baseline.check(env.links, depth);
         self.chunks.check(&env.cx.config, env.links, depth);
         self.tree.check(env.links, depth);
-        self.striping.check(env.links, depth);
+        self.seeding.check(env.links, depth);
+        self.downloads.check(env.links, depth);
         self.recovery.check(env.links, depth);
         if depth == Depth::Full {
             self.exchange.check(env.links);

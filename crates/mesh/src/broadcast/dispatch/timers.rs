@@ -1,6 +1,6 @@
 //! The methods of `Broadcast` that run when a timer expires or a link's send queue has drained.
 
-use peerchannel_wire::StreamId;
+use peerchannel_wire::{Sequence, StreamId};
 
 use super::{Broadcast, recovery_parts};
 use crate::broadcast::baseline::Discovery;
@@ -15,6 +15,9 @@ impl Broadcast {
     pub(crate) fn on_repair_timeout(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
         if let Some(loss) = self.recovery.poll_repair(env, &mut recovery_parts!(self), now, stream) {
             self.give_up(env, now, stream, loss);
+        }
+        if self.streams.is_swarmed(stream, Sequence::ZERO.next()) {
+            self.fill_pipelines(env, now);
         }
     }
 
@@ -41,6 +44,7 @@ impl Broadcast {
 
     pub(crate) fn serve(&mut self, env: &mut Env<'_>, now: Time, to: LinkId) {
         self.recovery.serve(env, &mut recovery_parts!(self), now, to);
+        self.seeding.seed(env, &self.streams, now, &mut self.events);
     }
 
     pub(crate) fn serve_chunks(&mut self, env: &mut Env<'_>, now: Time, to: LinkId) {
@@ -64,6 +68,7 @@ impl Broadcast {
         self.uncertified.expire(now);
         self.tree.expire_unwanted(&self.streams);
         self.tree.expire_trees(now);
+        self.downloads.expire(&self.streams);
         let newest = self.streams.expire(env, now);
         self.baseline.absence_mut().note_expired(newest);
         // Messages of expired streams are retained as history while there is capacity.

@@ -38,18 +38,25 @@ pub(crate) struct Advertised {
     last: Sequence,
     /// Whether the neighbor has all chunks of every large message in the advertised range.
     is_complete: bool,
+    /// Whether the range is a swarmed batch, which the swarm pulls. Repair pulls the others.
+    is_offer: bool,
 }
 
 impl Advertised {
     /// Describes a range of messages that the neighbor has in full.
     pub(crate) const fn complete(first: Sequence, last: Sequence) -> Self {
-        Self { first, last, is_complete: true }
+        Self { first, last, is_complete: true, is_offer: false }
     }
 
     /// Describes a range of messages that the neighbor has, except that it may still lack chunks of the large
     /// ones.
     pub(crate) const fn partial(first: Sequence, last: Sequence) -> Self {
-        Self { first, last, is_complete: false }
+        Self { first, last, is_complete: false, is_offer: false }
+    }
+
+    /// Describes a swarmed batch that the neighbor has offered.
+    pub(crate) const fn offered(first: Sequence, last: Sequence) -> Self {
+        Self { first, last, is_complete: false, is_offer: true }
     }
 }
 
@@ -73,9 +80,7 @@ impl LossRecovery {
                 range.stream(),
                 Advertised::partial(range.first(), range.last()),
             );
-            if parts.streams.is_striped(range.stream(), range.last()) {
-                parts.striping.pull_announced_stripes(env, parts.streams, from, range);
-            } else {
+            if !parts.streams.is_swarmed(range.stream(), range.first()) {
                 on_parent_ihave(env.cx, parts, now, from, range);
             }
         }
@@ -92,7 +97,7 @@ impl LossRecovery {
         stream: &StreamId,
         advertised: Advertised,
     ) {
-        let Advertised { first, last: through, is_complete } = advertised;
+        let Advertised { first, last: through, is_complete, is_offer } = advertised;
         if stream.origin == env.cx.me.node && stream.epoch >= env.cx.me.epoch {
             return;
         }
@@ -126,6 +131,7 @@ impl LossRecovery {
                 }
                 self.detect_loss(env, parts, now, stream);
                 if let Some(repair) = parts.streams.get_mut(stream).and_then(|i| i.repair_mut())
+                    && !is_offer
                     && first <= repair.missing()
                     && repair.missing() <= through
                 {
@@ -159,7 +165,7 @@ impl LossRecovery {
         if let Some(repair) = inbound.repair()
             && repair.asked().is_none()
             && missing != Some(repair.missing())
-            && !inbound.flow().is_striped(repair.missing())
+            && !inbound.flow().is_swarmed(repair.missing())
         {
             // The message arrived without a pull, which shows how long it is worth waiting.
             self.reorder_delay = (self.reorder_delay * 7 / 8).max(now.since(repair.since())).min(REPAIR_MAX);

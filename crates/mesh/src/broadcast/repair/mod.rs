@@ -7,6 +7,7 @@ mod pull;
 mod pull_window;
 mod serve;
 mod slow_parent;
+mod swarmed;
 mod withholding;
 
 use std::collections::VecDeque;
@@ -24,7 +25,7 @@ use crate::broadcast::baseline::JoinBaseline;
 use crate::broadcast::chunked::ChunkTransfers;
 use crate::broadcast::env::BroadcastEvent;
 use crate::broadcast::stream::StreamTable;
-use crate::broadcast::stripes::Striping;
+use crate::broadcast::swarm::Downloads;
 use crate::broadcast::tree::Plumtree;
 use crate::context::{Depth, TokenBucket, check_bound};
 use crate::input::LinkId;
@@ -48,7 +49,7 @@ pub(crate) struct RecoveryParts<'a> {
     pub(crate) baseline: &'a mut JoinBaseline,
     pub(crate) chunks: &'a mut ChunkTransfers,
     pub(crate) tree: &'a mut Plumtree,
-    pub(crate) striping: &'a mut Striping,
+    pub(crate) downloads: &'a Downloads,
     pub(crate) events: &'a mut VecDeque<BroadcastEvent>,
 }
 

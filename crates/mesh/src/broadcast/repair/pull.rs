@@ -12,13 +12,15 @@ use peerchannel_wire::{ControlFrame, Sequence, StreamId, StreamRange};
 
 use super::detect::{REPAIR_MAX, REPAIR_MIN};
 use super::slow_parent::{on_trial_refused, start_trial};
+use super::swarmed::{SwarmVerdict, defer_to_swarm};
 use super::{LossRecovery, RecoveryParts};
 use crate::broadcast::baseline::request_timeline;
 use crate::broadcast::env::Env;
-use crate::broadcast::stream::{Loss, PULL_TIMEOUT_MIN, Repair, StreamTable};
+use crate::broadcast::stream::{Inbound, Loss, PULL_TIMEOUT_MIN, Repair, SERVE_TIMEOUT, StreamTable};
 use crate::context::{Context, Timer};
 use crate::incomplete::IncompleteReason;
 use crate::input::LinkId;
+use crate::links::Link;
 use crate::output::GapReason;
 use crate::time::Time;
 
@@ -32,12 +34,8 @@ const GAP_GRACE: Duration = Duration::from_millis(2500);
 /// Interval at which a repair is retried while no neighbor can be asked.
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 
-/// Time after which a neighbor that has not answered a pull counts as unresponsive rather than busy (a guess:
-/// a slow link of 64 KiB/s carries 320 KiB in that time).
-const SERVE_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// The first and the last message of each hole in a stream, in order.
-type Holes = Vec<(Sequence, Sequence)>;
+pub(super) type Holes = Vec<(Sequence, Sequence)>;
 
 /// A decision to pull missing messages of a stream: which messages to pull, and the facts needed to choose
 /// the neighbor to ask.
@@ -50,6 +48,8 @@ struct PullPlan {
     slow_batch_time: Option<Duration>,
     /// Whether the eager-push fallback is active, because neighbors are withholding messages.
     fallback: bool,
+    /// The neighbor to ask first, if one is most likely to have the messages.
+    source: Option<LinkId>,
 }
 
 impl LossRecovery {
@@ -68,17 +68,24 @@ impl LossRecovery {
             return None;
         }
         start_trial(env, parts, now, stream);
-        let mut holes = pullable_holes(env, parts.streams, now, stream)?;
+        let holes = pullable_holes(env, parts.streams, now, stream)?;
+        let swarm = defer_to_swarm(env, parts, now, stream, &holes);
+        if swarm == SwarmVerdict::Wait {
+            env.cx.timers.set(Timer::Repair(stream.clone()), now + PULL_TIMEOUT_MIN);
+            return None;
+        }
         let inbound = parts.streams.get(stream)?;
         if now.since(inbound.repair()?.since()) >= env.cx.config.repair_limit
             && let Some(last) = inbound.first_gap_end()
         {
             return Some(Loss { last, reason: GapReason::TimedOut });
         }
-        if !parts.striping.skip_awaited_stripes(env, parts.streams, now, stream, &mut holes) {
-            return None;
-        }
-        let plan = self.plan_pull(env, parts, now, stream, holes)?;
+        let plan = match swarm {
+            SwarmVerdict::Repair { holes, source } => {
+                PullPlan { holes, is_arriving: false, slow_batch_time: None, fallback: false, source }
+            }
+            _ => self.plan_pull(env, parts, now, stream, holes)?,
+        };
         if self.waits_to_pull(env, parts.streams, now, stream) {
             return None;
         }
@@ -123,6 +130,8 @@ impl LossRecovery {
                 env.cx.timers.set_by(Timer::Repair(range.stream().clone()), now);
                 // Messages that predate the join are no gap.
                 request_timeline(env, parts.streams, now, range.stream(), [from]);
+            } else {
+                repair.extend_refusal(from, reason, range.first(), range.last());
             }
         }
     }
@@ -184,14 +193,13 @@ impl LossRecovery {
             }
         }
         let is_new = repair.asked().is_none() && !repair.has_refusals();
-        let by_parent = has_parent && !inbound.flow().is_striped(repair.missing());
-        let may_be_queued = !is_arriving && is_last && is_new && !fallback && by_parent;
+        let may_be_queued = !is_arriving && is_last && is_new && !fallback && has_parent;
         if may_be_queued && inbound.flow_mut().expect_backlog(now, &holes) {
             start_trial(env, parts, now, stream);
             env.cx.timers.set(Timer::Repair(stream.clone()), now + PULL_TIMEOUT_MIN);
             return None;
         }
-        Some(PullPlan { holes, is_arriving, slow_batch_time, fallback })
+        Some(PullPlan { holes, is_arriving, slow_batch_time, fallback, source: None })
     }
 
     /// Records which neighbors failed to deliver a stream's first missing message in time. These may be the
@@ -209,7 +217,7 @@ impl LossRecovery {
         let Some(missing) = inbound.repair().map(Repair::missing) else { return };
         // A parent that pushes slowly would answer a pull slowly too.
         let overdue = inbound.flow().due(health).is_some_and(|due| due <= now);
-        let skips_parent = overdue && !inbound.flow().is_striped(missing);
+        let skips_parent = overdue && !inbound.flow().is_swarmed(missing);
         let Some(repair) = inbound.repair_mut() else { return };
         if let Some(parent) = parent.filter(|_| skips_parent) {
             repair.skip_as_first_choice(parent);
@@ -237,14 +245,11 @@ impl LossRecovery {
         stream: &StreamId,
         plan: &PullPlan,
     ) -> Option<(LinkId, bool)> {
-        // Only the publisher is sure to have a batch that its forwarder did not deliver.
-        let publisher =
-            plan.holes.first().and_then(|hole| parts.streams.striping_publisher(env.links, stream, hole.0));
         let inbound = parts.streams.get_mut(stream)?;
         // Messages fetched for a neighbor are pulled towards the publisher, where some node has them.
         let behind = inbound.processed() > inbound.contiguous();
         let parent = behind.then(|| parts.tree.parent_on(stream.origin, inbound.route())).flatten();
-        let preferred = publisher.or(parent);
+        let preferred = plan.source.or(parent);
         let repair = inbound.repair()?;
         // Sources with an unanswered pull rank last. During the fallback, those that never sent a new message
         // rank just before them.
@@ -305,12 +310,8 @@ impl LossRecovery {
             plan.is_arriving && inbound.first_gap_end().is_some_and(|end| end < inbound.known_through());
         let route = inbound.route();
         let Some(missing) = inbound.repair().map(Repair::missing) else { return };
-        let by_tree = !catching_up && !inbound.flow().is_striped(missing);
-        if let Some(repair) = inbound.repair_mut() {
-            repair.record_pull(now, neighbor, plan.holes.last().map_or(missing, |(_, last)| *last));
-        }
-        let range = |(first, last)| StreamRange::new(stream.clone(), first, last);
-        env.cx.send_control(neighbor, ControlFrame::Pull(plan.holes.into_iter().filter_map(range).collect()));
+        let by_tree = !catching_up && !inbound.flow().is_swarmed(missing);
+        send_pull(env.cx, now, link, stream, inbound, plan.holes);
         // A parent that pushes the messages after a hole is working, and had the hole itself.
 
         if by_tree && !(is_hole && parts.tree.tolerate_hole(stream.origin, route)) {
@@ -353,6 +354,38 @@ impl LossRecovery {
             self.compare_before_gap(env, parts, now, stream);
         }
         None
+    }
+}
+
+/// Pulls the `holes` of a stream from a neighbor, except for what that neighbor or another one is probably sending.
+fn send_pull(
+    cx: &mut Context,
+    now: Time,
+    link: &Link,
+    stream: &StreamId,
+    inbound: &mut Inbound,
+    mut holes: Holes,
+) {
+    let Some((&(first, _), &(_, mut through))) = holes.first().zip(holes.last()) else { return };
+    let is_long = inbound.flow().is_long(first, through);
+    let Some(repair) = inbound.repair_mut() else { return };
+    let missing = repair.missing();
+    // If this node's downlink is the bottleneck, a copy from each neighbor would occupy it for minutes.
+    if is_long && repair.open_pulls_mut().is_open_elsewhere(now, link.id, missing) {
+        holes = vec![(first, first)];
+        through = first;
+    }
+    repair.record_pull(now, link.id, through);
+    let has_messages = link.peer == stream.origin || repair.is_advertised_by(link.id);
+    let pulled = repair.open_pulls_mut().pulled_through(now, link.id, missing).unwrap_or_default();
+    if has_messages {
+        repair.open_pulls_mut().note_pull(now, link.id, missing, through);
+    }
+    let unpulled =
+        |(first, last): (Sequence, _)| StreamRange::new(stream.clone(), first.max(pulled.next()), last);
+    let ranges: Vec<StreamRange> = holes.into_iter().filter_map(unpulled).collect();
+    if !ranges.is_empty() {
+        cx.send_control(link.id, ControlFrame::Pull(ranges));
     }
 }
 

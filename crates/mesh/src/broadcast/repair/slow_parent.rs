@@ -55,8 +55,8 @@ pub(super) fn start_trial(env: &mut Env<'_>, parts: &mut RecoveryParts<'_>, now:
     let parent = parts.tree.parent_of(parts.streams, stream);
     let Some(inbound) = parts.streams.get_mut(stream) else { return };
     let missing = inbound.contiguous().next();
-    if inbound.flow().is_striped(missing) {
-        // Stripes do not come from the parent, so its pace is irrelevant.
+    if inbound.flow().is_swarmed(missing) {
+        // Swarmed batches do not come from the parent, so its pace is irrelevant.
         inbound.flow_mut().clear_backlog();
     }
     let Some(backlog) = inbound.flow_mut().backlog_mut() else { return };

@@ -20,7 +20,7 @@ fn after_first_pull(test: impl FnOnce(&mut LossRecovery, &mut Env<'_>, &mut Reco
         baseline: &mut JoinBaseline::new(at(0)),
         chunks: &mut ChunkTransfers::default(),
         tree: &mut Plumtree::default(),
-        striping: &mut Striping::default(),
+        downloads: &Downloads::default(),
         events: &mut VecDeque::new(),
     };
     parts.baseline.fix_baseline(&mut lower.cx);

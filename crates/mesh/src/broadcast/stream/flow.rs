@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use peerchannel_wire::limits::{BATCH_BYTES_MAX, SEQUENCE_MAX};
 use peerchannel_wire::{Batch, Sequence};
 
 use super::backlog::{Backlog, TRIAL_DELAY};
@@ -42,9 +43,10 @@ pub(crate) struct Flow {
     /// The message that this node is waiting to receive, and when the wait began. At the start of a wait,
     /// this node chooses the newest message that it knows to exist.
     awaited: Option<(Sequence, Time)>,
-    /// The last message of the stream that the publisher striped. A striped batch is sent to only one
-    /// neighbor, which forwards it to the others.
-    striped: Sequence,
+    /// The last message that may be in a swarmed batch. It is the greatest sequence while the newest batch is swarmed.
+    swarmed: Sequence,
+    /// The last message of the newest batch that has arrived.
+    newest: Sequence,
     /// The highest sequence number that has arrived in this stream. Once the stream has used the bulk lane,
     /// messages on other lanes no longer update this field, because they can overtake those on the bulk lane.
     arrived_through: Sequence,
@@ -58,33 +60,35 @@ impl Flow {
         self.message_bytes = (batch.content_bytes() / batch.count().max(1)) as u64;
     }
 
-    /// Records that the publisher striped the batch `first..=last`, and returns the last sequence number of
-    /// the previously recorded striped batch. Returns `None` and records nothing if the new batch does not
-    /// come after that one.
-    pub(crate) fn note_striped(&mut self, first: Sequence, last: Sequence) -> Option<Sequence> {
-        (first > self.striped).then(|| std::mem::replace(&mut self.striped, last))
-    }
-
-    /// Records that a batch ending at the sequence `last` has arrived, even if this node has to drop the
-    /// batch for lack of memory.
-    pub(crate) fn note_arrived(&mut self, last: Sequence, is_bulk: bool) {
+    /// Records that an authentic batch has arrived, even if this node has to drop it for lack of memory.
+    pub(crate) fn note_arrived(&mut self, batch: &Batch) {
+        let is_bulk = batch.is_bulk();
         self.has_bulk |= is_bulk;
         // Small messages overtake those on the bulk lane.
         if is_bulk || !self.has_bulk {
-            self.arrived_through = self.arrived_through.max(last);
+            self.arrived_through = self.arrived_through.max(batch.last());
+        }
+        if batch.last() > self.newest {
+            self.newest = batch.last();
+            self.swarmed = if batch.is_swarmed() {
+                Sequence::new(SEQUENCE_MAX).unwrap_or_default()
+            } else {
+                self.swarmed.min(batch.first().previous())
+            };
+        } else if batch.is_swarmed() {
+            self.swarmed = self.swarmed.max(batch.last());
         }
     }
 
     /// Returns whether a message later than `missing` has already arrived. The tree parent pushes messages in
     /// order, so `missing` then cannot still be waiting in the parent's send queue.
     pub(crate) fn is_hole(&self, missing: Sequence) -> bool {
-        missing < self.arrived_through && !self.is_striped(missing)
+        missing < self.arrived_through && !self.is_swarmed(missing)
     }
 
-    /// Returns whether a message may be part of a stripe: a batch that the publisher sends through one
-    /// forwarding neighbor. Such messages can arrive out of order.
-    pub(crate) fn is_striped(&self, sequence: Sequence) -> bool {
-        sequence <= self.striped
+    /// Returns whether a message may be in a swarmed batch. Such batches bypass the tree, and arrive out of order.
+    pub(crate) fn is_swarmed(&self, sequence: Sequence) -> bool {
+        sequence <= self.swarmed
     }
 
     /// Records a range that the parent announced instead of pushing. Returns the first newly announced
@@ -184,6 +188,11 @@ impl Flow {
         // Announced messages are still pulled. Only those that the parent pushed may be in its queue.
         let announced = self.announced.map(|announced| (announced.0.max(first), announced.1.min(last)));
         missing.extend(announced.filter(|announced| announced.0 <= announced.1));
+    }
+
+    /// Returns whether the messages `first..=last` probably exceed one full batch.
+    pub(crate) fn is_long(&self, first: Sequence, last: Sequence) -> bool {
+        (last.get() - first.get()).saturating_mul(self.message_bytes) > BATCH_BYTES_MAX as u64
     }
 
     pub(crate) const fn has_backlog(&self) -> bool {

@@ -11,6 +11,7 @@ mod floor;
 mod flow;
 mod inbound;
 mod local;
+mod open_pulls;
 mod positions;
 mod repair;
 mod replay;
@@ -26,6 +27,7 @@ pub(crate) use self::expiry::{
     ENDED_STREAM_LIFETIME, ENDED_STREAM_LIFETIME_CROWDED, has_ended, is_active, is_verifiable,
 };
 pub(crate) use self::inbound::Inbound;
+pub(crate) use self::open_pulls::SERVE_TIMEOUT;
 pub(crate) use self::positions::{COMPARED_AFTER_END, Positions};
 pub(crate) use self::repair::{Loss, PULL_TIMEOUT_MIN, Repair};
 pub(crate) use self::selection::OwnSelection;

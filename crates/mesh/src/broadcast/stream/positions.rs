@@ -10,8 +10,7 @@ use super::table::StreamTable;
 use crate::broadcast::env::Env;
 use crate::config::LEGACY_CHANNELS_MAX;
 use crate::context::Context;
-use crate::input::LinkId;
-use crate::links::{Link, Links};
+use crate::links::Link;
 use crate::time::Time;
 
 /// Time for which digests still list a stream after it has ended. After that, digests omit the stream, since
@@ -88,26 +87,9 @@ impl StreamTable {
         !link.features.contains(Features::CUSTODY) && count() > LEGACY_CHANNELS_MAX
     }
 
-    /// Returns whether the publisher sent this message or a later one as a stripe, through one forwarding
-    /// neighbor. Stripes bypass the broadcast tree, so their arrival reveals nothing about the state of the
-    /// tree.
-    pub(crate) fn is_striped(&self, stream: &StreamId, sequence: Sequence) -> bool {
-        self.get(stream).is_some_and(|inbound| inbound.flow.is_striped(sequence))
-    }
-
-    /// Returns the link to a stream's publisher, if the publisher sent the message `sequence` or a later one
-    /// as a stripe (see [`is_striped`](Self::is_striped)).
-    pub(crate) fn striping_publisher(
-        &self,
-        links: &Links,
-        stream: &StreamId,
-        sequence: Sequence,
-    ) -> Option<LinkId> {
-        if !self.is_striped(stream, sequence) {
-            return None;
-        }
-        let is_publisher = |link: &&Link| link.peer == stream.origin && link.epoch == Some(stream.epoch);
-        links.iter().filter(is_publisher).find(|link| link.is_present()).map(|link| link.id)
+    /// Returns whether a message may be in a swarmed batch, whose arrival reveals nothing about the state of the tree.
+    pub(crate) fn is_swarmed(&self, stream: &StreamId, sequence: Sequence) -> bool {
+        self.get(stream).is_some_and(|inbound| inbound.flow.is_swarmed(sequence))
     }
 
     /// Returns the fingerprint of all positions that this node compares with a neighbor, or `None` if there are none.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use peerchannel_wire::Sequence;
 
+use super::open_pulls::OpenPulls;
 use crate::input::LinkId;
 use crate::output::GapReason;
 use crate::time::Time;
@@ -35,6 +36,9 @@ pub(crate) struct Repair {
     asked_at: Time,
     /// The last message that the outstanding pull covers.
     asked_to: Sequence,
+    open_pulls: OpenPulls,
+    /// When neighbors were asked to offer the missing messages to the swarm.
+    wanted_at: Option<Time>,
     /// The neighbors that this node has asked for the missing message in the current round of pulls. A round
     /// asks each source once.
     tried: BTreeSet<LinkId>,
@@ -62,6 +66,8 @@ impl Repair {
             asked: None,
             asked_at: now,
             asked_to: Sequence::ZERO,
+            open_pulls: OpenPulls::default(),
+            wanted_at: None,
             tried: BTreeSet::new(),
             advertised_by: BTreeSet::new(),
             refused: BTreeMap::new(),
@@ -92,7 +98,8 @@ impl Repair {
     /// outstanding pull stays valid if it covers the new message.
     pub(crate) fn advance(&mut self, missing: Sequence, now: Time) {
         let asked = self.asked.filter(|_| missing <= self.asked_to);
-        *self = Self { asked, asked_to: self.asked_to, ..Self::new(missing, now) };
+        let open_pulls = std::mem::take(&mut self.open_pulls);
+        *self = Self { asked, asked_to: self.asked_to, open_pulls, ..Self::new(missing, now) };
     }
 
     /// Restarts the time limit (`repair_limit`) after which the repair gives up.
@@ -123,6 +130,20 @@ impl Repair {
     /// Records that a neighbor cannot serve the messages from the first missing one up to `last`.
     pub(crate) fn record_refusal(&mut self, link: LinkId, reason: GapReason, last: Sequence) {
         self.refused.insert(link, (reason, last));
+        self.open_pulls.remove(link);
+    }
+
+    /// Adds messages to a neighbor's refusal if they follow it directly, as they do when a pull was extended.
+    pub(crate) fn extend_refusal(
+        &mut self,
+        link: LinkId,
+        reason: GapReason,
+        first: Sequence,
+        last: Sequence,
+    ) {
+        if let Some(refusal) = self.refused.get_mut(&link).filter(|it| **it == (reason, first.previous())) {
+            refusal.1 = last;
+        }
     }
 
     /// Records that no source is left to ask for the missing message. Returns `None` on the first call. Later
@@ -156,10 +177,36 @@ impl Repair {
     pub(super) fn remove_link(&mut self, link: LinkId) {
         self.refused.remove(&link);
         self.tried.remove(&link);
+        self.open_pulls.remove(link);
         self.advertised_by.remove(&link);
         if self.asked == Some(link) {
             self.asked = None;
         }
+    }
+
+    /// Returns whether a pull is outstanding that the neighbor can be expected to answer: it has advertised the missing
+    /// message, or has sent the one before.
+    pub(crate) fn is_being_answered(&self) -> bool {
+        let will_answer =
+            |link| (self.is_advertised_by(link) || !self.was_tried(link)) && !self.is_refused_by(link);
+        self.asked.is_some_and(will_answer)
+    }
+
+    pub(crate) const fn open_pulls_mut(&mut self) -> &mut OpenPulls {
+        &mut self.open_pulls
+    }
+
+    pub(crate) const fn wanted_at(&self) -> Option<Time> {
+        self.wanted_at
+    }
+
+    pub(crate) const fn record_want(&mut self, now: Time) {
+        self.wanted_at = Some(now);
+    }
+
+    /// Returns the neighbors that have advertised the missing message.
+    pub(crate) fn advertisers(&self) -> impl Iterator<Item = LinkId> {
+        self.advertised_by.iter().copied()
     }
 
     /// Returns whether no neighbor has been asked yet.

@@ -61,6 +61,27 @@ impl Plumtree {
         has_eager
     }
 
+    /// Returns this node's eager peers for a swarmed batch. Those that will not pull it, because they lack the feature or
+    /// have opted out, are treated as for any other batch, unless they are in `have`.
+    pub(crate) fn forward_swarmed(
+        &mut self,
+        env: &mut Env<'_>,
+        chunks: &mut ChunkTransfers,
+        now: Time,
+        flood: &Flood,
+        have: &[LinkId],
+    ) -> Vec<LinkId> {
+        let (first, last) = (flood.batch.first(), flood.batch.last());
+        let Some(messages) = StreamRange::new(flood.stream.clone(), first, last) else { return Vec::new() };
+        let (eager, _) = self.partition_peers(env, now, messages, flood.route, &[]);
+        for &id in eager.iter().filter(|id| !have.contains(id)) {
+            if !env.links.supports(id, Features::SWARM) || self.is_unwanted_by(env.links, id, &flood.stream) {
+                self.eager_push(env, chunks, now, id, flood);
+            }
+        }
+        eager
+    }
+
     /// Returns whether [`forward`](Self::forward) might push a batch that arrived from its publisher.
     pub(crate) fn would_push(&self, env: &Env<'_>, now: Time, flood: &Flood) -> bool {
         let origin = flood.stream.origin;

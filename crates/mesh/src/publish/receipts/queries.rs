@@ -448,6 +448,10 @@ impl Publisher {
         self.publishing.update(channel, |Outgoing { spread, .. }| {
             spread.reached = spread.reached.max(call.bytes.min(spread.called));
         });
+        let all_answer = env.links.flooding().all(|link| link.features.contains(Features::RECEIPTS));
+        if all_answer && !call.count && env.cx.is_own(call.messages.stream()) {
+            self.publishing.update(channel, |outgoing| outgoing.note_read(call.messages.last()));
+        }
         let have = self.members_with(env, call);
         for count in self.queries.waiting.iter_mut().filter(|count| count.call == Some(call.nonce)) {
             count.note(have);

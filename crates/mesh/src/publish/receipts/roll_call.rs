@@ -209,8 +209,9 @@ impl Publisher {
                     && !self.may_excuse(env, id, call)
                     && !may_never_answer(env, id, call)
         };
-        // An intermittent node passes on the backpressure of the members behind it, but applies none itself.
-        let is_exempt = env.cx.config.intermittent && call.upstream.is_some() && !patient;
+        // These nodes pass on the backpressure of the members behind them, but apply none themselves.
+        let is_bystander = !call.count && !env.broadcast.is_subscribed(&call.messages.stream().channel);
+        let is_exempt = (env.cx.config.intermittent || is_bystander) && call.upstream.is_some() && !patient;
         let here = is_exempt || self.position_for(env, call) >= call.messages.last();
         if here && !call.pending_links().any(waits) || now.since(call.since) >= LIFETIME {
             self.end_call(env, now, nonce);

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use peerchannel_mesh::{Config, Input};
 use peerchannel_wire::{
-    ChannelName, ControlFrame, DataFrame, DisconnectReason, Epoch, Extension, Flood, HistoryPull,
-    LoggedBatch, Route, Sequence, Signature, StreamId, StreamRange, UnsignedBatch,
+    ChannelName, ControlFrame, DataFrame, DisconnectReason, Epoch, Flood, HistoryPull, LoggedBatch, Route,
+    Sequence, Signature, StreamId, StreamRange, UnsignedBatch,
 };
 
-use crate::stage::{BAD_SIGNATURE, ME, SECOND, Stage, id};
+use crate::stage::{BAD_SIGNATURE, SECOND, Stage, id};
 
 const PUBLISHER: u16 = 1;
 const OTHER: u16 = 2;
@@ -116,15 +116,6 @@ fn badly_signed_batch_is_not_served_as_history() {
 }
 
 #[test]
-fn badly_signed_batch_is_not_forwarded_after_a_late_stripe_notice() {
-    let mut stage = member(&[BAD_SIGNATURE]);
-    let notice = Extension::Stripe { messages: range(2, 2).remove(0), forwarder: ME };
-    stage.control(stage.link(PUBLISHER), notice.to_frame());
-    assert_eq!(stage.pushed, []);
-    assert_only_dropped(&stage, PUBLISHER);
-}
-
-#[test]
 fn bad_signature_found_by_the_driver_evicts_only_that_batch_and_later_ones() {
     let mut stage = member(&[GOOD_SIGNATURE, BAD_SIGNATURE, BAD_SIGNATURE]);
     assert_eq!(stage.node.retention().at_or_after(&stream(), seq(3)), None);
@@ -207,9 +198,9 @@ fn batch_that_this_node_forwards_is_verified_on_arrival() {
         stage.connect_near([4]);
         PUBLISHER
     });
-    check_rejected_on_arrival(|stage, _| {
-        let notice = Extension::Stripe { messages: range(2, 2).remove(0), forwarder: ME };
-        stage.control(stage.link(PUBLISHER), notice.to_frame());
+    check_rejected_on_arrival(|_, flood| {
+        let swarmed = UnsignedBatch::new(flood.batch.first(), 0, vec!["x".into()]).unwrap().in_swarm(true);
+        flood.batch = Arc::new(swarmed.sign(Some(BAD_SIGNATURE)));
         PUBLISHER
     });
 }

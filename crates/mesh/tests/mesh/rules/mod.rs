@@ -21,7 +21,7 @@ mod probes;
 mod receipts;
 mod shuffles;
 mod streams;
-mod stripes;
+mod swarm;
 mod trees;
 mod window;
 mod withholding;

@@ -5,6 +5,7 @@
 mod calendar;
 mod consumers;
 mod durable;
+mod lines;
 #[path = "../../../../mqtt/tests/broker/client.rs"]
 mod mqtt_client;
 mod oracle;
@@ -21,6 +22,12 @@ use self::seeds::Runs;
 #[test]
 fn successful_publishes_are_delivered_or_reported_as_gaps() {
     Runs::new("successful_publishes_are_delivered_or_reported_as_gaps", schedule::run).check(0..16);
+}
+
+#[test]
+#[ignore = "slow"]
+fn congested_channels_lose_nothing_on_unequal_lines() {
+    Runs::new("congested_channels_lose_nothing_on_unequal_lines", lines::run).check(0..4);
 }
 
 #[test]

@@ -53,6 +53,9 @@ impl Oracle {
         subscribers.push(Subscriber { host, began: Instant::now(), ended: false, items: Vec::new() });
         tokio::spawn(async move {
             while let Some(item) = subscription.next().await {
+                if let Incoming::Gap(gap) = &item {
+                    tracing::info!(host, ?gap, "gap");
+                }
                 records.lock().unwrap().subscribers[index].items.push(item);
             }
             records.lock().unwrap().subscribers[index].ended = true;
@@ -101,7 +104,7 @@ impl Subscriber {
             found => verdict.violations.push(format!(
                 "host {} has {found:?} for {:?}, published {:?} after it subscribed",
                 self.host,
-                publish.payload,
+                publish.payload.trim_end(),
                 publish.at - self.began
             )),
         }

@@ -1,0 +1,79 @@
+//! The division of work between repair and the swarm.
+//!
+//! The batches of a swarm arrive out of order, so a hole is no sign of loss. Repair acts only if no neighbor
+//! offers the hole, and either a neighbor has advertised it or it has lasted for seconds. It first asks for offers, so
+//! that the pipelines pace the catch-up too. It pulls what nobody offers then (docs/protocol.md section 4.17).
+
+use peerchannel_wire::{Extension, StreamId, StreamRange};
+
+use super::RecoveryParts;
+use super::pull::{Holes, RETRY};
+use crate::broadcast::env::Env;
+use crate::broadcast::stream::SERVE_TIMEOUT;
+use crate::input::LinkId;
+use crate::time::Time;
+
+/// Maximum number of neighbors that are asked for offers of a hole. A few can fill a downlink.
+const WANT_FANOUT: usize = 4;
+
+/// What repair does about the holes of a stream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum SwarmVerdict {
+    /// They have nothing to do with a swarm.
+    NotSwarmed,
+    Wait,
+    /// It pulls these, preferably from `source`.
+    Repair {
+        holes: Holes,
+        source: Option<LinkId>,
+    },
+}
+
+pub(super) fn defer_to_swarm(
+    env: &mut Env<'_>,
+    parts: &mut RecoveryParts<'_>,
+    now: Time,
+    stream: &StreamId,
+    holes: &Holes,
+) -> SwarmVerdict {
+    let (Some(&(missing, _)), Some(inbound)) = (holes.first(), parts.streams.get_mut(stream)) else {
+        return SwarmVerdict::NotSwarmed;
+    };
+    let is_swarmed = inbound.flow().is_swarmed(missing);
+    let known = inbound.known_through();
+    let supplied = parts.downloads.next_supplied(inbound, stream, missing);
+    let Some(repair) = inbound.repair_mut() else { return SwarmVerdict::NotSwarmed };
+    let waited = now.since(repair.since());
+    // The publisher's position includes the batches that are still spreading.
+    let publisher = env.links.up_to(stream.origin).map(|link| link.id);
+    let advertiser = repair.advertisers().find(|id| Some(*id) != publisher);
+    if !is_swarmed {
+        // The first swarmed batch may be on its way. But offers are unsigned, so they must not delay repair for long.
+        let may_begin = supplied.is_some() && advertiser.is_none() && waited < 2 * RETRY;
+        return if may_begin { SwarmVerdict::Wait } else { SwarmVerdict::NotSwarmed };
+    }
+    if repair.is_being_answered() && now.since(repair.asked_at()) < SERVE_TIMEOUT {
+        return SwarmVerdict::Wait;
+    }
+    let is_supplied = supplied == Some(missing);
+    let Some(wanted_at) = repair.wanted_at() else {
+        let is_due =
+            waited >= SERVE_TIMEOUT || (!is_supplied && (advertiser.is_some() || repair.has_refusals()));
+        if is_due && let Some(want) = StreamRange::new(stream.clone(), missing, known).map(Extension::Want) {
+            let members = repair.advertisers().filter(|id| Some(*id) != publisher);
+            for link in members.take(WANT_FANOUT - 1).chain(publisher) {
+                env.links.send_extension(env.cx, link, &want);
+            }
+            repair.record_want(now);
+        }
+        return SwarmVerdict::Wait;
+    };
+    // The second half of the repair limit is for pulls, in case the offers are false.
+    if now.since(wanted_at) < RETRY || (is_supplied && waited < env.cx.config.repair_limit / 2) {
+        return SwarmVerdict::Wait;
+    }
+    let end = supplied.map_or(known, |next| next.previous().max(missing));
+    let unsupplied = holes.iter().take_while(|(first, _)| *first <= end);
+    let holes = unsupplied.map(|&(first, last)| (first, last.min(end))).collect();
+    SwarmVerdict::Repair { holes, source: advertiser.or(publisher) }
+}

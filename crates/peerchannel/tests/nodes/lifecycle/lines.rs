@@ -1,0 +1,165 @@
+//! A randomized test scenario on slow and unequal lines, in which publishers offer more than the lines carry, while the
+//! members that share their upload pause, leave, crash and join.
+
+use std::time::Duration;
+
+use chacha20::ChaCha8Rng;
+use peerchannel::{Config, Join, Mesh};
+use peerchannel_simnet::Conditions;
+use peerchannel_wire::Features;
+use rand::{RngExt, SeedableRng};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::oracle::{CHANNEL, Oracle, Publish, Verdict};
+use super::world::{World, address, ms};
+
+/// Time in which the first members find each other.
+const STARTS_AT: Duration = Duration::from_secs(8);
+
+/// Maximum wait for a commit, and for outstanding deliveries at the end.
+const SETTLE_MAX: Duration = Duration::from_secs(300);
+
+/// The bytes of one burst, which take seconds on these lines.
+const BURST_BYTES: usize = 400_000;
+
+pub(crate) async fn run(seed: u64) -> Verdict {
+    let mut rng = ChaCha8Rng::seed_from_u64(seed);
+    let loss = if rng.random_bool(0.25) { 0.01 } else { 0.0 };
+    let world = World::with(seed, Conditions { loss, jitter: 0.2, ..Conditions::default() }, ms(1000));
+    let oracle = Oracle::default();
+    let mut hosts = 0..;
+    let mut actor = |rng: &mut ChaCha8Rng| Actor {
+        world: world.clone(),
+        oracle: oracle.clone(),
+        host: hosts.next().unwrap(),
+        rng: ChaCha8Rng::seed_from_u64(rng.random()),
+    };
+    let mut tasks = JoinSet::new();
+    // Two members have no faults, so that there is always a custodian.
+    for _ in 0..2 {
+        tasks.spawn(actor(&mut rng).steady_member());
+    }
+    // Above ten members, the mesh is not fully connected.
+    for _ in 0..if seed % 4 == 3 { 11 } else { rng.random_range(1..=4) } {
+        tasks.spawn(actor(&mut rng).unsteady_member());
+    }
+    let mut publishers = JoinSet::new();
+    for _ in 0..rng.random_range(1..=2) {
+        publishers.spawn(actor(&mut rng).publisher());
+    }
+    let publishers = publishers.join_all().await;
+    let _survivors = tasks.join_all().await;
+    let deadline = Instant::now() + SETTLE_MAX;
+    while Instant::now() < deadline && !oracle.verdict().violations.is_empty() {
+        sleep(ms(1000)).await;
+    }
+    // Duplicates may still be in flight.
+    sleep(ms(3000)).await;
+    let mut verdict = oracle.verdict();
+    if verdict.gaps > 0 && publishers.iter().all(Option::is_some) {
+        verdict
+            .violations
+            .push(format!("{} messages are lost, although their publishers retain them", verdict.gaps));
+    }
+    verdict
+}
+
+struct Actor {
+    world: World,
+    oracle: Oracle,
+    host: u16,
+    rng: ChaCha8Rng,
+}
+
+/// Each role returns its node if that is still a member.
+impl Actor {
+    async fn steady_member(mut self) -> Option<Mesh> {
+        let mesh = self.on_line().config(Config::default()).await.unwrap();
+        self.oracle.subscribe(self.host, &mesh);
+        Some(mesh)
+    }
+
+    async fn unsteady_member(mut self) -> Option<Mesh> {
+        if self.rng.random_bool(0.2) {
+            sleep(STARTS_AT).await;
+            self.wait(6000).await;
+        }
+        let join = self.on_line();
+        let mesh = match self.rng.random_range(0..12) {
+            0 | 1 => self.world.tab(join),
+            2 => join.offer(Features::SUPPORTED & !Features::SWARM),
+            _ => join,
+        };
+        let mesh = mesh.await.unwrap();
+        let fault = self.rng.random_range(0..6);
+        tracing::info!(host = self.host, node = %mesh.node_id().short(), fault, "member");
+        // The oracle expects nothing of a member that crashes, and others are bystanders at first.
+        let subscribes_early = fault != 0 && self.rng.random_bool(0.7);
+        if subscribes_early {
+            self.oracle.subscribe(self.host, &mesh);
+        }
+        sleep(STARTS_AT).await;
+        self.wait(6000).await;
+        match fault {
+            0 => {
+                self.world.kill(mesh);
+                return None;
+            }
+            1 => {
+                let _ = mesh.leave_within(SETTLE_MAX).await;
+                return None;
+            }
+            2 => self.world.network.hold(address(self.host)),
+            3 => self.world.network.silence(address(self.host)),
+            4 => mesh.suspend().await.unwrap(),
+            _ => {}
+        }
+        self.wait(15_000).await;
+        self.world.network.restore(address(self.host));
+        mesh.resume().await.unwrap();
+        if !subscribes_early {
+            self.oracle.subscribe(self.host, &mesh);
+        }
+        Some(mesh)
+    }
+
+    async fn publisher(mut self) -> Option<Mesh> {
+        let mesh = self.on_line().await.unwrap();
+        sleep(STARTS_AT).await;
+        let mut publishes = Vec::new();
+        for _ in 0..3 {
+            self.wait(4000).await;
+            let size = [3000, 20_000, 100_000, 300_000][self.rng.random_range(0..4)];
+            tracing::info!(size, node = %mesh.node_id().short(), "burst");
+            let key = if self.rng.random_bool(0.2) { "key" } else { "" };
+            for _ in 0..BURST_BYTES / size {
+                let at = Instant::now();
+                let payload =
+                    format!("message {} of host {}", publishes.len(), self.host) + &" ".repeat(size);
+                let published = mesh.channel(CHANNEL).publish_keyed(key, payload.clone()).await.unwrap();
+                publishes.push(Publish { host: self.host, from: mesh.node_id(), at, payload, published });
+            }
+        }
+        let last = &publishes.last().unwrap().published;
+        timeout(SETTLE_MAX, last.committed()).await.expect("no custodian has the messages").unwrap();
+        self.oracle.succeeded(publishes);
+        if self.rng.random() {
+            return Some(mesh);
+        }
+        mesh.leave().await;
+        None
+    }
+
+    /// Prepares a node whose downlink has 1 to 16 Mbit/s, and whose uplink may have a quarter of that.
+    fn on_line(&mut self) -> Join {
+        let downlink = 1_000_000 << self.rng.random_range(0..=4);
+        let uplink = if self.rng.random_bool(0.3) { downlink / 4 } else { downlink };
+        self.world.network.set_line(address(self.host), uplink.max(1_000_000), downlink);
+        self.world.join(self.host)
+    }
+
+    async fn wait(&mut self, most_ms: u64) {
+        sleep(ms(self.rng.random_range(0..=most_ms))).await;
+    }
+}

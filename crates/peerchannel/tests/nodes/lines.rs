@@ -1,0 +1,137 @@
+//! Tests of a fast publisher on slow lines, in virtual time (docs/protocol.md section 4.17).
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use peerchannel::{Config, Mesh};
+use peerchannel_simnet::{Conditions, Network};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{Instant, sleep};
+
+use crate::world::{next_message, within};
+
+const SIZE: usize = 8000;
+
+/// Bits per second of every line, in both directions.
+const RATE: u64 = 10_000_000;
+
+struct Homes {
+    network: Network,
+    members: Vec<Mesh>,
+}
+
+fn address(index: usize) -> SocketAddr {
+    SocketAddr::from(([192, 0, 2, u8::try_from(index).unwrap() + 1], 4000))
+}
+
+/// Returns the time in which a line carries `messages` payloads.
+fn line_time(messages: u32) -> Duration {
+    Duration::from_micros(u64::from(messages) * SIZE as u64 * 8_000_000 / RATE)
+}
+
+impl Homes {
+    /// Starts members with an RTT of 20 ms. Their publish window is small, so that a short stream fills it.
+    async fn new(count: usize, loss: f64) -> Self {
+        let network =
+            Network::new(1, Conditions { loss, ..Conditions::default() }, |_, _| Duration::from_millis(10));
+        let mut config = Config::default();
+        config.mesh.publish_window_bytes = 1 << 20;
+        let mut members = Vec::new();
+        for index in 0..count {
+            network.set_line(address(index), RATE, RATE);
+            let join = Mesh::join("m").open().socket(network.socket(address(index))).config(config.clone());
+            members.push(join.resolver(format!("static:{}", address(0))).await.unwrap());
+        }
+        sleep(Duration::from_secs(15)).await;
+        Self { network, members }
+    }
+
+    /// Publishes a series of messages from the first member. The returned task yields the time until the next
+    /// `receivers` members have received all messages in order.
+    fn stream(&self, receivers: usize, messages: u32) -> JoinHandle<Duration> {
+        let mut receiving = JoinSet::new();
+        for mesh in &self.members[1..=receivers] {
+            let mut subscription = mesh.channel("c").subscribe();
+            receiving.spawn(async move {
+                for number in 0..messages {
+                    assert_eq!(next_message(&mut subscription).await.payload[..4], number.to_be_bytes());
+                }
+            });
+        }
+        let channel = self.members[0].channel("c");
+        tokio::spawn(async move {
+            let begun = Instant::now();
+            for number in 0..messages {
+                let mut payload = number.to_be_bytes().to_vec();
+                payload.resize(SIZE, 0);
+                within(channel.publish(payload)).await.unwrap();
+            }
+            receiving.join_all().await;
+            begun.elapsed()
+        })
+    }
+
+    async fn until_swarmed(&self, batches: u64) {
+        within(async {
+            while self.members[0].stats().await.unwrap().mesh.batches_striped < batches {
+                sleep(Duration::from_millis(10)).await;
+            }
+        })
+        .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn quiet_channel_does_not_wait_behind_a_busy_one() {
+    let homes = Homes::new(2, 0.0).await;
+    let mut inbox = homes.members[1].channel("chat").subscribe();
+    let stream = homes.stream(1, 300);
+    while !stream.is_finished() {
+        let sent = Instant::now();
+        homes.members[0].channel("chat").publish("hello").await.unwrap();
+        next_message(&mut inbox).await;
+        assert!(sent.elapsed() < Duration::from_millis(400), "{:?}", sent.elapsed());
+    }
+    let took = stream.await.unwrap();
+    assert!(took < line_time(300) * 5 / 4, "{took:?}");
+    assert_eq!(homes.members[1].stats().await.unwrap().mesh.duplicates, 0);
+}
+
+/// A publisher that uploaded every copy itself would take four times as long.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn members_share_the_upload() {
+    let homes = Homes::new(5, 0.0).await;
+    let took = homes.stream(4, 600).await.unwrap();
+    assert!(took < line_time(600) * 3 / 2, "{took:?}");
+    for member in &homes.members {
+        let stats = member.stats().await.unwrap();
+        assert!(stats.bytes_out < 600 * SIZE as u64 * 5 / 4 && stats.mesh.duplicates < 12, "{stats:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn slow_member_paces_a_publisher_only_if_it_reads_the_channel() {
+    for (receivers, is_paced) in [(1, false), (2, true)] {
+        let homes = Homes::new(3, 0.0).await;
+        homes.network.set_line(address(2), RATE, RATE / 5);
+        let fast_reader = homes.stream(1, 600);
+        let _slow_reader = (receivers == 2).then(|| homes.members[2].channel("c").subscribe());
+        let took = fast_reader.await.unwrap();
+        assert_eq!(took > line_time(600) * 2, is_paced, "{took:?}");
+    }
+}
+
+/// The stream's receivers assert that nothing is lost, repeated or out of order.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn swarm_survives_loss_and_the_failure_of_members() {
+    let homes = Homes::new(5, 0.01).await;
+    let stream = homes.stream(2, 600);
+    homes.until_swarmed(10).await;
+    homes.network.silence(address(4));
+    homes.members[3].leave().await;
+    let took = stream.await.unwrap();
+    assert!(took < line_time(600) * 3, "{took:?}");
+}
