@@ -29,13 +29,13 @@ pub(crate) fn run(typed: &[&str]) -> Result<(), String> {
     let figures = target.join("bench.json");
     let (section, mut command) = match args.as_slice() {
         [
-            name @ ("cursor" | "dotnet" | "durable" | "idle" | "memory" | "mqtt" | "one-shot" | "python"
-            | "rights" | "wire"),
+            name @ ("cursor" | "dotnet" | "durable" | "idle" | "lines" | "memory" | "mqtt" | "one-shot"
+            | "python" | "rights" | "wire"),
             ..,
         ] if record => {
             return Err(format!("`bench {name}` prints its table: leave --record out"));
         }
-        [name @ ("cursor" | "memory" | "rights" | "wire"), rest @ ..] => {
+        [name @ ("cursor" | "lines" | "memory" | "rights" | "wire"), rest @ ..] => {
             return process::run(cargo(&bench(name)).args(rest));
         }
         ["idle", rest @ ..] => return idle::run(rest),

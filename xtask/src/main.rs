@@ -73,6 +73,7 @@ usage: cargo xtask COMMAND
                                  or the message store beside fjall
   bench cursor [--quick]         the size and the cost of a cursor after a million publishers
   bench memory [--quick]         the memory of long-running members after 80,000 one-shot publishers
+  bench lines [ROW...]           throughput and fairness on simulated slow lines
   bench rights                   what limited rights cost in throughput
   bench one-shot [publish|request|members]... [--calls N] [--archive] [--password] [--command FILE]
                                  500 calls in a row on the default resolver, in network namespaces
