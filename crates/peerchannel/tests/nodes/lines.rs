@@ -30,12 +30,17 @@ fn line_time(messages: u32) -> Duration {
 }
 
 impl Homes {
-    /// Starts members with an RTT of 20 ms. Their publish window is small, so that a short stream fills it.
+    /// Starts members whose publish window is small, so that a short stream fills it.
     async fn new(count: usize, loss: f64) -> Self {
-        let network =
-            Network::new(1, Conditions { loss, ..Conditions::default() }, |_, _| Duration::from_millis(10));
         let mut config = Config::default();
         config.mesh.publish_window_bytes = 1 << 20;
+        Self::with_config(count, loss, &config).await
+    }
+
+    /// Starts members with an RTT of 20 ms.
+    async fn with_config(count: usize, loss: f64, config: &Config) -> Self {
+        let network =
+            Network::new(1, Conditions { loss, ..Conditions::default() }, |_, _| Duration::from_millis(10));
         let mut members = Vec::new();
         for index in 0..count {
             network.set_line(address(index), RATE, RATE);
@@ -110,16 +115,27 @@ async fn members_share_the_upload() {
     }
 }
 
+/// A publisher need not wait for a reader while retention covers what it lacks, so the stream is larger than that.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn slow_member_paces_a_publisher_only_if_it_reads_the_channel() {
-    for (receivers, is_paced) in [(1, false), (2, true)] {
-        let homes = Homes::new(3, 0.0).await;
+    let mut config = Config::default();
+    config.mesh.retention_bytes = 2 << 20;
+    config.mesh.publish_window_bytes = 512 << 10;
+    config.mesh.held_alone_bytes = 512 << 10;
+    config.mesh.max_message = 64 << 10;
+    for is_reading in [false, true] {
+        let homes = Homes::with_config(3, 0.0, &config).await;
         homes.network.set_line(address(2), RATE, RATE / 5);
         let fast_reader = homes.stream(1, 600);
-        let _slow_reader = (receivers == 2).then(|| homes.members[2].channel("c").subscribe());
+        let slow_reader = is_reading.then(|| homes.members[2].channel("c").subscribe());
         let took = fast_reader.await.unwrap();
-        assert_eq!(took > line_time(600) * 2, is_paced, "{took:?}");
+        assert_eq!(took > line_time(600) * 2, is_reading, "{took:?}");
+        if let Some(mut subscription) = slow_reader {
+            for number in 0..600_u32 {
+                assert_eq!(next_message(&mut subscription).await.payload[..4], number.to_be_bytes());
+            }
+        }
     }
 }
 
