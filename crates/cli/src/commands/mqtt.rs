@@ -45,7 +45,10 @@ pub(super) async fn run(args: MqttArgs, settings: &Settings, mut stop: Stop) -> 
     };
     let events = mesh.events();
     session::await_rights(&mesh, |rights| session::has_role(rights, MemberRole::Mqtt)).await;
-    let Some(broker) = start(&mesh, plan.options, &mut stop).await? else { return Ok(()) };
+    let Some(broker) = start(&mesh, plan.options, &mut stop).await? else {
+        // The node has stored messages since it joined, even without a listener.
+        return session::check_store(&mesh);
+    };
     health::require_store();
     health::set_ready();
     let mut result = tokio::select! {
