@@ -16,6 +16,9 @@ both_directions!(
 
 fn selective_member_gets_only_its_channels(full: Build, selective: Build) {
     let mut ann = full.node("ann", "none");
+    // With fewer than two other custodians, bob would take custody of every channel.
+    let mut carol = full.node("carol", &seed(&ann));
+    ann.wait("neighbor_up", ONLINE);
     let mut bob = Proc::start("bob", selective.open("node m --tuning selective=true", &seed(&ann)));
     bob.send(&json!({ "cmd": "subscribe", "channel": "c", "history": 9, "ref": 1 }));
     bob.wait("ok", ONLINE);
@@ -30,6 +33,9 @@ fn selective_member_gets_only_its_channels(full: Build, selective: Build) {
     assert_receives(&bob, "ann", 0..5);
     let received = bob.stats()["bytes_in"].as_u64().unwrap();
     assert!(received < 250_000, "bob has received {received} bytes");
+    assert!(carol.stats()["bytes_in"].as_u64().unwrap() >= 500_000);
+    // The test must not end while carol is printing the large message.
+    eventually("carol prints every message", ONLINE, || carol.all("message").len() == 6);
 
     bob.send(&json!({ "cmd": "channels" }));
     let listed = bob.wait("channels", ONLINE).event;
