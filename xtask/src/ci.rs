@@ -90,9 +90,25 @@ const FRESH_SEEDS: [(&str, u64); 4] = [
     ("lifecycle::full::sealed_", 2),
 ];
 
-/// Runs `cargo xtask lint`.
-pub(crate) fn lint() -> Result<(), String> {
-    run_steps(&[LINTS, &[OPTIONAL_DENY]].concat())
+/// Runs `cargo xtask lint ARGS`.
+pub(crate) fn lint(args: &[&str]) -> Result<(), String> {
+    run_steps(&select([LINTS, &[OPTIONAL_DENY]].concat(), args)?)
+}
+
+/// Returns the steps that `--only NAME...` or `--skip NAME...` selects, or all of them without arguments.
+fn select(mut steps: Vec<Step>, args: &[&str]) -> Result<Vec<Step>, String> {
+    let (keeps_named, names) = match args {
+        [] => return Ok(steps),
+        ["--only", names @ ..] if !names.is_empty() => (true, names),
+        ["--skip", names @ ..] if !names.is_empty() => (false, names),
+        _ => return Err(format!("lint: unknown arguments {args:?}: use --only STEP... or --skip STEP...")),
+    };
+    let known: Vec<&str> = steps.iter().map(|step| step.name).collect();
+    if let Some(unknown) = names.iter().find(|name| !known.contains(name)) {
+        return Err(format!("lint: no step `{unknown}`: the steps are {}", known.join(", ")));
+    }
+    steps.retain(|step| names.contains(&step.name) == keeps_named);
+    Ok(steps)
 }
 
 /// Runs `cargo xtask ci ARGS`.
@@ -181,6 +197,19 @@ mod tests {
     fn step_without_its_tool_is_skipped_instead_of_passed() {
         let step = step("check", || Err("it ran".into())).skipped_if(|| Ok(Some("no tool".into())));
         assert_eq!(step.run(), Outcome::Skipped("no tool".into()));
+    }
+
+    #[test]
+    fn only_and_skip_divide_the_steps_and_reject_an_unknown_one() {
+        let names = |args: &[&str]| {
+            let steps = select(vec![step("a", || Ok(())), step("b", || Ok(()))], args)?;
+            Ok::<_, String>(steps.iter().map(|step| step.name).collect::<Vec<_>>())
+        };
+        assert_eq!(names(&[]).unwrap(), ["a", "b"]);
+        assert_eq!(names(&["--only", "a"]).unwrap(), ["a"]);
+        assert_eq!(names(&["--skip", "a"]).unwrap(), ["b"]);
+        assert!(names(&["--skip", "c"]).unwrap_err().contains("the steps are a, b"));
+        assert!(names(&["--only"]).is_err());
     }
 
     #[test]

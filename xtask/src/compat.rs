@@ -44,10 +44,7 @@ impl<'a> Options<'a> {
                 "mesh" => mesh = true,
                 "--language" => {
                     let name = args.next().unwrap_or_default();
-                    languages = LANGUAGES
-                        .chunks(1)
-                        .find(|language| language[0] == name)
-                        .ok_or_else(|| format!("compat: --language needs one of {}", LANGUAGES.join(", ")))?;
+                    languages = languages_named(name)?;
                     api = true;
                 }
                 "--release" => version = Some(args.next().ok_or("compat: --release needs a version")?),
@@ -73,6 +70,15 @@ impl<'a> Options<'a> {
         }
         Ok(Self { languages, mesh: mesh || !api, pins, old_binary })
     }
+}
+
+/// Returns the language `name`, or for `bindings` all except Rust.
+fn languages_named(name: &str) -> Result<&'static [&'static str], String> {
+    if name == "bindings" {
+        return Ok(&LANGUAGES[1..]);
+    }
+    let found = LANGUAGES.chunks(1).find(|language| language[0] == name);
+    found.ok_or_else(|| format!("compat: --language needs `bindings` or one of {}", LANGUAGES.join(", ")))
 }
 
 pub(crate) fn run(args: &[&str]) -> Result<(), String> {
@@ -178,6 +184,8 @@ mod tests {
         let options = Options::parse(&["--language", "c"]).unwrap();
         assert_eq!(options.languages, ["c"]);
         assert!(!options.mesh);
+        let bindings = Options::parse(&["--language", "bindings"]).unwrap().languages;
+        assert_eq!([&["rust"], bindings].concat(), LANGUAGES);
     }
 
     #[test]

@@ -8,6 +8,9 @@ use crate::process::{self, cargo, is_runnable};
 const BENCHMARKS: [&str; 3] =
     ["benches/rivals/Cargo.toml", "benches/durable/Cargo.toml", "benches/mqtt/Cargo.toml"];
 
+/// The main workspace's setting for dependencies. With it, the benchmarks reuse those that clippy has compiled.
+const DEPENDENCY_PROFILE: &str = r#"--config=profile.dev.package."*".debug-assertions=false"#;
+
 const DENY_WARNINGS: [&str; 3] = ["--", "--deny", "warnings"];
 
 pub(crate) fn format() -> Result<(), String> {
@@ -19,19 +22,23 @@ pub(crate) fn format() -> Result<(), String> {
 }
 
 pub(crate) fn clippy() -> Result<(), String> {
-    process::run(cargo(&["clippy", "--workspace", "--all-targets", "--locked"]).args(DENY_WARNINGS))
+    run_clippy(&["--workspace", "--locked"])
 }
 
 /// Lints the benchmarks without zenoh and iroh, which are several hundred crates.
 pub(crate) fn benchmarks() -> Result<(), String> {
-    let target_dir = process::target_dir()?.join("lint-benches");
     for manifest in BENCHMARKS {
-        let mut clippy = cargo(&["clippy", "--no-default-features", "--all-targets"]);
-        clippy.args(["--manifest-path", manifest]).arg("--target-dir").arg(&target_dir);
-        crate::cross::skip_c_code(&mut clippy, &[""])?;
-        process::run(clippy.args(DENY_WARNINGS))?;
+        run_clippy(&["--no-default-features", "--manifest-path", manifest, DEPENDENCY_PROFILE])?;
     }
     Ok(())
+}
+
+/// Runs clippy with a target folder of its own, so that it blocks no other build.
+fn run_clippy(args: &[&str]) -> Result<(), String> {
+    let mut clippy = cargo(&["clippy", "--all-targets"]);
+    clippy.args(args).arg("--target-dir").arg(process::target_dir()?.join("lint"));
+    crate::cross::skip_c_code(&mut clippy, &[""])?;
+    process::run(clippy.env("CARGO_PROFILE_DEV_DEBUG", "false").args(DENY_WARNINGS))
 }
 
 /// Returns the reason why this machine cannot run [`shell_scripts`], if any.

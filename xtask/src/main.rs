@@ -45,7 +45,7 @@ usage: cargo xtask COMMAND
                                  ends with what was skipped and why. --timings adds a table of
                                  stated against measured times and fails where one is exceeded.
                                  --rest leaves out what plain `cargo test` runs, and needs nextest
-  lint                           formatting, tidy, book, codegen --check, clippy, and the linters and
+  lint [--only|--skip STEP...]   formatting, tidy, book, codegen --check, clippy, and the linters and
                                  type checkers of Python and JavaScript
   ci                             what every change must pass: lint, test, and compat api with the
                                  latest release
@@ -62,7 +62,7 @@ usage: cargo xtask COMMAND
   compat [api|mesh] [--language NAME] [--release VERSION|latest] [--old-binary FILE]
                                  check against the pinned releases: the API of Rust (needs
                                  cargo-semver-checks), Python, JavaScript, C and .NET, or of one
-                                 --language, and meshes of old and new binaries;
+                                 --language (`bindings`: all but Rust), and meshes of old and new binaries;
                                  --old-binary uses FILE instead of building a release (default: 0.1.0)
   bench [ROW...] [--quick]       this library beside raw quinn, zenoh and iroh-gossip; a long first
                                  build. `--help` names the options. --check fails on a missed target;
@@ -73,7 +73,11 @@ usage: cargo xtask COMMAND
                                  or the message store beside fjall
   bench cursor [--quick]         the size and the cost of a cursor after a million publishers
   bench memory [--quick]         the memory of long-running members after 80,000 one-shot publishers
-  bench lines [ROW...]           throughput and fairness on simulated slow lines
+  bench lines [ROW...] [--only SYSTEM,...]
+                                 throughput and fairness on slow lines, beside zenoh and NATS (needs
+                                 iproute2 and nats-server); --check as above
+  bench lines --simulated [ROW...]
+                                 the same for this library alone in virtual time, also with delay and loss
   bench rights                   what limited rights cost in throughput
   bench one-shot [publish|request|members]... [--calls N] [--archive] [--password] [--command FILE]
                                  500 calls in a row on the default resolver, in network namespaces
@@ -141,7 +145,7 @@ fn main() -> ExitCode {
         ["test", rest @ ..] => test::run(rest),
         ["bench", rest @ ..] => bench::run(rest),
         ["netlab", rest @ ..] => netlab::run(rest),
-        ["lint"] => ci::lint(),
+        ["lint", rest @ ..] => ci::lint(rest),
         ["ci", rest @ ..] => ci::run(rest),
         ["compat", rest @ ..] => compat::run(rest),
         ["cross", rest @ ..] => cross::run(rest),

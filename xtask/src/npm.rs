@@ -1,13 +1,18 @@
 //! Running npm in the folders that have a `package.json`.
 
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Stdio};
+use std::time::Duration;
 use std::{env, fs};
 
 use crate::process::{self, at, is_runnable};
 use crate::root;
 
 const NPM: &str = if cfg!(windows) { "npm.cmd" } else { "npm" };
+
+/// The timeout of each attempt to install packages. npm limits only single requests, to five minutes each.
+const INSTALL_TIMEOUTS: [Duration; 3] =
+    [Duration::from_mins(2), Duration::from_mins(4), Duration::from_mins(8)];
 
 /// Returns the reason why this machine cannot run npm scripts, if any.
 pub(crate) fn missing() -> Option<String> {
@@ -41,10 +46,23 @@ impl Project {
         let installed = project.folder.join("node_modules/installed.json");
         let wanted = fs::read(&lock).map_err(at(&lock))?;
         if fs::read(&installed).ok().as_ref() != Some(&wanted) {
-            process::run(&mut project.npm(&["ci", "--ignore-scripts", "--no-audit", "--no-fund"]))?;
+            project.download()?;
             fs::write(&installed, wanted).map_err(at(&installed))?;
         }
         Ok(project)
+    }
+
+    /// Runs `npm ci`. Each attempt finds the downloads of the earlier ones in npm's cache.
+    fn download(&self) -> Result<(), String> {
+        for timeout in INSTALL_TIMEOUTS {
+            let mut npm =
+                self.npm(&["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--prefer-offline"]);
+            match process::run_with_timeout(npm.stdin(Stdio::null()), timeout) {
+                Ok(()) => return Ok(()),
+                Err(error) => eprintln!("{error}"),
+            }
+        }
+        Err(format!("cannot install the npm packages of {}: see the errors above", self.folder.display()))
     }
 
     /// Returns the command that runs a script. Arguments that are added go to the script.

@@ -1,9 +1,10 @@
 //! Helpers for running cargo and other tools.
 
 use std::ffi::OsString;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use serde_json::Value;
 
@@ -48,6 +49,24 @@ pub(crate) fn run(command: &mut Command) -> Result<(), String> {
     eprintln!("$ {shown}");
     let status = command.status().map_err(|e| format!("cannot start `{shown}`: {e}"))?;
     if status.success() { Ok(()) } else { Err(format!("`{shown}` ended with {status}")) }
+}
+
+/// Like [`run`], but kills the command if it takes longer than `timeout`.
+pub(crate) fn run_with_timeout(command: &mut Command, timeout: Duration) -> Result<(), String> {
+    let shown = shown(command);
+    eprintln!("$ {shown}");
+    let failed = |error: io::Error| format!("`{shown}`: {error}");
+    let mut child = command.spawn().map_err(|e| format!("cannot start `{shown}`: {e}"))?;
+    let begun = Instant::now();
+    while begun.elapsed() < timeout {
+        match child.try_wait().map_err(failed)? {
+            Some(status) if status.success() => return Ok(()),
+            Some(status) => return Err(format!("`{shown}` ended with {status}")),
+            None => thread::sleep(Duration::from_millis(100)),
+        }
+    }
+    child.kill().and_then(|()| child.wait()).map_err(failed)?;
+    Err(format!("`{shown}` timed out after {timeout:?}"))
 }
 
 /// Runs a command, and returns its standard output.
@@ -114,6 +133,15 @@ pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(unix)]
+    fn command_is_killed_at_its_timeout() {
+        let error = run_with_timeout(Command::new("sleep").arg("600"), Duration::from_millis(1)).unwrap_err();
+        assert!(error.contains("timed out"), "{error}");
+        assert!(run_with_timeout(&mut Command::new("true"), Duration::from_secs(600)).is_ok());
+        assert!(run_with_timeout(&mut Command::new("false"), Duration::from_secs(600)).is_err());
+    }
 
     #[test]
     fn command_is_shown_without_program_path() {
