@@ -69,6 +69,13 @@ impl Broadcast {
         ) {
             return;
         }
+        // Every member keeps the latest values, even if a position has overtaken them on the control lane.
+        if flood.batch.keys().next().is_some()
+            && self.streams.get(&flood.stream).is_some_and(|inbound| inbound.was_skipped(first))
+            && env.store.peek(&flood.stream, first).is_none()
+        {
+            self.fetch_skipped(env, now, &flood.stream, first);
+        }
         let Some(inbound) = self.streams.get_mut(&flood.stream) else { return };
         if inbound.has_all(first, last)
             && !inbound.is_disproved_by(first, flood.batch.published_ms(), now, now_ms)
@@ -162,7 +169,11 @@ impl Broadcast {
         self.chunks.supersede(env.cx, &mut self.streams, &stream, batch.first());
         self.recovery.update_reorder_delay(&self.streams, &stream, &batch, sources);
         self.recovery.detect_withholding(env, &mut recovery_parts!(self), now, &stream, &batch, sources);
-        self.streams.skip_unsubscribed(&stream, batch.first());
+        let keyed = batch.keys().next().is_some();
+        // A swarmed value may have overtaken other values.
+        if !(is_swarmed && keyed) {
+            self.streams.skip_unsubscribed(&stream, batch.first());
+        }
         // An earlier epoch of this node is relayed, but not delivered back to it.
         let is_history = stream.origin == env.cx.me.node
             || skip_if_history(env, &mut self.streams, &stream, &batch, sources);
@@ -179,11 +190,12 @@ impl Broadcast {
             if fresh > 0 {
                 env.policy.note_first_copies(env.links, now, *first, fresh);
             }
-            if !is_swarmed {
+            // Only a parent of an earlier release pushes swarmed batches.
+            let pushes = |parent| !env.links.supports(parent, Features::SWARM);
+            if !is_swarmed || self.tree.parent_on(stream.origin, route).is_some_and(pushes) {
                 self.tree.note_first_copy(env, *first, stream.origin, route);
             }
         }
-        let keyed = batch.keys().next().is_some();
         let forwardable = if barred.is_empty() {
             Some(batch)
         } else {

@@ -52,7 +52,7 @@ impl Broadcast {
 
     pub(crate) fn on_want(&self, env: &mut Env<'_>, from: LinkId, messages: &StreamRange) {
         if self.tree.forwards() || env.cx.is_own(messages.stream()) {
-            offer_retained(env, from, messages);
+            offer_retained(env, &self.seeding, from, messages);
         }
     }
 
@@ -65,7 +65,9 @@ impl Broadcast {
         sources: &[LinkId],
     ) -> bool {
         let children = self.tree.forward_swarmed(env, &mut self.chunks, now, flood, sources);
-        offer(env, &self.streams, &self.downloads, flood, sources, &children);
+        let links = env.links;
+        let has_opted_out = |link| self.tree.is_unwanted_by(links, link, &flood.stream);
+        offer(env, &self.streams, &self.downloads, flood, sources, &children, has_opted_out);
         if let Some(batch) = range_of(flood) {
             self.downloads.on_accepted(&batch);
         }

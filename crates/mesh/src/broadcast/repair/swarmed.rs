@@ -44,21 +44,23 @@ pub(super) fn defer_to_swarm(
     let supplied = parts.downloads.next_supplied(inbound, stream, missing);
     let Some(repair) = inbound.repair_mut() else { return SwarmVerdict::NotSwarmed };
     let waited = now.since(repair.since());
+    // The first half of the repair limit is for the swarm, and the second for pulls, in case the offers are false.
+    let swarm_limit = env.cx.config.repair_limit / 2;
     // The publisher's position includes the batches that are still spreading.
     let publisher = env.links.up_to(stream.origin).map(|link| link.id);
     let advertiser = repair.advertisers().find(|id| Some(*id) != publisher);
     if !is_swarmed {
         // The first swarmed batch may be on its way. But offers are unsigned, so they must not delay repair for long.
-        let may_begin = supplied.is_some() && advertiser.is_none() && waited < 2 * RETRY;
+        let may_begin = supplied.is_some() && advertiser.is_none() && waited < swarm_limit.min(2 * RETRY);
         return if may_begin { SwarmVerdict::Wait } else { SwarmVerdict::NotSwarmed };
     }
-    if repair.is_being_answered() && now.since(repair.asked_at()) < SERVE_TIMEOUT {
+    let patience = SERVE_TIMEOUT.min(swarm_limit / 2);
+    if repair.is_being_answered() && now.since(repair.asked_at()) < patience {
         return SwarmVerdict::Wait;
     }
     let is_supplied = supplied == Some(missing);
     let Some(wanted_at) = repair.wanted_at() else {
-        let is_due =
-            waited >= SERVE_TIMEOUT || (!is_supplied && (advertiser.is_some() || repair.has_refusals()));
+        let is_due = waited >= patience || (!is_supplied && (advertiser.is_some() || repair.has_refusals()));
         if is_due && let Some(want) = StreamRange::new(stream.clone(), missing, known).map(Extension::Want) {
             let members = repair.advertisers().filter(|id| Some(*id) != publisher);
             for link in members.take(WANT_FANOUT - 1).chain(publisher) {
@@ -68,8 +70,7 @@ pub(super) fn defer_to_swarm(
         }
         return SwarmVerdict::Wait;
     };
-    // The second half of the repair limit is for pulls, in case the offers are false.
-    if now.since(wanted_at) < RETRY || (is_supplied && waited < env.cx.config.repair_limit / 2) {
+    if waited < swarm_limit && (is_supplied || now.since(wanted_at) < RETRY) {
         return SwarmVerdict::Wait;
     }
     let end = supplied.map_or(known, |next| next.previous().max(missing));

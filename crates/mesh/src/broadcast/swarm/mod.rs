@@ -35,6 +35,7 @@ const WANTED_MAX: usize = 256;
 /// Offers a batch that this node has just accepted from `sources` to the neighbors that may lack it.
 ///
 /// A low-power or intermittent node offers it only to its `children` in the publisher's tree, which may have no other path.
+/// A neighbor that `has_opted_out` would take an offer for a position, and skip the batch.
 pub(crate) fn offer(
     env: &mut Env<'_>,
     streams: &StreamTable,
@@ -42,12 +43,13 @@ pub(crate) fn offer(
     flood: &Flood,
     sources: &[LinkId],
     children: &[LinkId],
+    has_opted_out: impl Fn(LinkId) -> bool,
 ) {
     // An offer of a filtered batch would keep a neighbor from pulling a complete copy.
     let Some(batch) = range_of(flood).filter(|_| flood.batch.is_complete()) else { return };
     let uploads = !env.cx.config.intermittent && streams.selection().has_all();
     let have = Extension::Have(vec![batch.clone()]);
-    for link in env.links.flooding().filter(|link| takes_offers(link, &batch)) {
+    for link in env.links.flooding().filter(|link| takes_offers(link, &batch) && !has_opted_out(link.id)) {
         let is_wanted = if link.peer == flood.stream.origin {
             // For the publisher, the frame acknowledges its seed.
             sources.contains(&link.id)
@@ -62,13 +64,14 @@ pub(crate) fn offer(
     }
 }
 
-/// Offers a neighbor the first of the retained swarmed batches that have `messages`.
-pub(crate) fn offer_retained(env: &mut Env<'_>, to: LinkId, messages: &StreamRange) {
+/// Offers a neighbor the first of the retained swarmed batches that have `messages`, except those that it may get as seeds.
+pub(crate) fn offer_retained(env: &mut Env<'_>, seeding: &Seeding, to: LinkId, messages: &StreamRange) {
     let stream = messages.stream();
     let retained = env.store.between(stream, messages.first(), messages.last()).take(WANTED_MAX);
     let batches: Vec<StreamRange> = retained
         .filter(|kept| kept.batch.is_swarmed() && kept.batch.is_complete())
         .filter_map(|kept| StreamRange::new(stream.clone(), kept.batch.first(), kept.batch.last()))
+        .filter(|batch| !seeding.is_pending(batch))
         .collect();
     send_offers(env, to, &batches);
 }

@@ -51,6 +51,12 @@ impl Seeding {
         self.queue.iter().any(|(batch, _)| batch.stream() == stream)
     }
 
+    /// Returns whether a batch waits for a link, or is in flight on one.
+    pub(super) fn is_pending(&self, batch: &StreamRange) -> bool {
+        let queued = self.queue.iter().map(|(queued, _)| queued);
+        queued.chain(self.pipelines.values().flat_map(Pipeline::expected)).any(|pending| pending == batch)
+    }
+
     /// Frees the pipeline of a neighbor of the batches that it has acknowledged, by an offer of one of them (`arrived`) or
     /// by its position.
     pub(crate) fn on_acknowledged(

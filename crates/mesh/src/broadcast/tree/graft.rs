@@ -86,8 +86,12 @@ impl Plumtree {
             let renews = state.busy && now.since(state.heard) <= span;
             // An existing child was already sent these batches.
             if !renews && !state.children.contains(&from) {
-                let recent = state.within(span, now);
+                let mut recent = state.within(span, now);
                 let kept = |range: &StreamRange| env.store.peek(range.stream(), range.first());
+                // The child pulls swarmed batches, whoever its parent is.
+                if link.features.contains(Features::SWARM) {
+                    recent.retain(|range| kept(range).is_none_or(|kept| !kept.batch.is_swarmed()));
+                }
                 let batches = recent.iter().filter_map(kept);
                 let is_much = batches.map(|kept| kept.batch.content_bytes()).sum::<usize>() > CATCH_UP_MAX;
                 if is_much { &mut to_announce } else { &mut to_send }.extend(recent);

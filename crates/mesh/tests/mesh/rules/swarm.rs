@@ -3,16 +3,19 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use peerchannel_mesh::{Config, Input};
+use peerchannel_mesh::{Config, Input, Interest};
 use peerchannel_wire::{
     ChannelName, ControlFrame, DataFrame, Epoch, Extension, Features, Flood, NodeId, PeerStatus, Route,
-    Sequence, StreamId, StreamRange, UnsignedBatch,
+    Sequence, StreamId, StreamRange, Tree, TreeProbe, UnsignedBatch,
 };
 
 use crate::stage::{Action, ME, SECOND, Stage, id};
 
 /// The neighbor, out of 1 to 3, that publishes in the tests of a member.
 const PUBLISHER: u16 = 1;
+
+/// A publisher that is not a neighbor.
+const DISTANT: u16 = 9;
 
 fn range(origin: NodeId, first: u64, last: u64) -> StreamRange {
     let stream = StreamId { origin, epoch: Epoch::new(1).unwrap(), channel: ChannelName::new("c").unwrap() };
@@ -45,10 +48,16 @@ fn member() -> Stage {
 }
 
 fn arrives(stage: &mut Stage, by: u16, sequence: u64) {
-    let messages = range(id(PUBLISHER), sequence, sequence);
-    let batch = UnsignedBatch::new(messages.first(), 0, vec!["x".into()]).unwrap().in_swarm(true).sign(None);
-    let flood =
-        Flood { stream: messages.stream().clone(), hops: 1, route: Route::OwnTree, batch: Arc::new(batch) };
+    send(stage, by, PUBLISHER, batch(sequence));
+}
+
+fn batch(sequence: u64) -> UnsignedBatch {
+    UnsignedBatch::new(Sequence::new(sequence).unwrap(), 0, vec!["x".into()]).unwrap().in_swarm(true)
+}
+
+fn send(stage: &mut Stage, by: u16, publisher: u16, batch: UnsignedBatch) {
+    let stream = range(id(publisher), 1, 1).stream().clone();
+    let flood = Flood { stream, hops: 1, route: Route::OwnTree, batch: Arc::new(batch.sign(None)) };
     stage.input(Input::Data { link: stage.link(by), frame: DataFrame::Flood(flood) });
 }
 
@@ -162,6 +171,17 @@ fn hole_that_nobody_offers_is_repaired_from_the_publisher_after_a_while() {
 }
 
 #[test]
+fn hole_is_pulled_before_a_short_repair_limit_ends() {
+    let mut config = Config::default();
+    config.repair_limit = 3 * SECOND;
+    let mut stage = mesh(config, Features::SUPPORTED);
+    arrives(&mut stage, PUBLISHER, 1);
+    arrives(&mut stage, PUBLISHER, 3);
+    stage.run_for(5 * SECOND / 2);
+    assert_eq!(pulled(&stage).first(), Some(&(PUBLISHER, 2)));
+}
+
+#[test]
 fn member_that_is_behind_asks_for_offers_and_pulls_them_one_by_one() {
     let mut stage = member();
     arrives(&mut stage, 2, 4);
@@ -187,6 +207,77 @@ fn unanswered_pull_is_not_repeated_to_a_neighbor_that_has_the_messages() {
     assert_eq!(pulled(&stage), [(PUBLISHER, 1)]);
     stage.run_for(4 * SECOND);
     assert_eq!(pulled(&stage), [(PUBLISHER, 1); 2], "the pull or its answer may have been dropped");
+}
+
+#[test]
+fn new_child_is_not_pushed_the_recent_swarmed_batches() {
+    let mut stage = member();
+    adopt_parent(&mut stage, PUBLISHER, PUBLISHER);
+    arrives(&mut stage, PUBLISHER, 2);
+    stage.control(stage.link(3), ControlFrame::Graft(vec![Tree::Own(id(PUBLISHER))]));
+    assert_eq!(stage.pushed, []);
+}
+
+/// Makes the neighbor `parent` the node's parent in the tree of `publisher`.
+fn adopt_parent(stage: &mut Stage, parent: u16, publisher: u16) {
+    stage.report_alive(parent, [publisher]);
+    let root = id(publisher);
+    let probe = TreeProbe { tree: Tree::Own(root), root, round: 1, distance_us: 1000, limb: 1 };
+    stage.control(stage.link(parent), ControlFrame::TreeProbes(vec![probe]));
+}
+
+#[test]
+fn parent_of_an_earlier_release_is_cut_when_it_pushes_a_duplicate() {
+    let mut stage = member();
+    stage.features = Features::SUPPORTED & !Features::SWARM;
+    stage.connect_near([4]);
+    adopt_parent(&mut stage, 4, DISTANT);
+    send(&mut stage, 2, DISTANT, batch(1));
+    send(&mut stage, 4, DISTANT, batch(1));
+    assert_eq!(stage.sent(4, |frame| matches!(frame, ControlFrame::Cut(_))).len(), 1);
+    assert_eq!(stage.sent(2, |frame| matches!(frame, ControlFrame::Graft(_))).len(), 1);
+}
+
+#[test]
+fn neighbor_that_has_opted_out_gets_no_offers() {
+    let mut stage = member();
+    stage.control(stage.link(3), ControlFrame::Unwanted(vec![range(id(PUBLISHER), 1, 1).stream().clone()]));
+    arrives(&mut stage, PUBLISHER, 2);
+    assert_eq!(offered(&stage), [(PUBLISHER, 2), (2, 2)]);
+}
+
+/// Returns a node that has opted out of a distant publisher's stream after its 8th message. Its parent is neighbor 2.
+fn opted_out() -> Stage {
+    let mut stage = member();
+    stage.node.set_interest(stage.now, Interest::Only([].into()));
+    adopt_parent(&mut stage, 2, DISTANT);
+    for sequence in 1..=8 {
+        send(&mut stage, 2, DISTANT, batch(sequence));
+    }
+    assert_eq!(stage.sent(2, |frame| matches!(frame, ControlFrame::Unwanted(_))).len(), 1);
+    stage.log.clear();
+    stage
+}
+
+fn keyed(sequence: u64) -> UnsignedBatch {
+    batch(sequence).with_keys(vec![(0, "key".into())])
+}
+
+#[test]
+fn member_that_has_opted_out_keeps_a_value_that_a_position_has_overtaken() {
+    let mut stage = opted_out();
+    stage.control(stage.link(2), ControlFrame::Announce(vec![range(id(DISTANT), 10, 10)]));
+    send(&mut stage, 2, DISTANT, keyed(9));
+    stage.control(stage.link(3), ControlFrame::Pull(vec![range(id(DISTANT), 9, 9)]));
+    assert_eq!(take_pushed(&mut stage), [3]);
+}
+
+#[test]
+fn member_that_has_opted_out_pulls_a_value_that_another_has_overtaken() {
+    let mut stage = opted_out();
+    send(&mut stage, 2, DISTANT, keyed(10));
+    stage.control(stage.link(2), Extension::Have(vec![range(id(DISTANT), 9, 9)]).to_frame());
+    assert_eq!(pulled(&stage), [(2, 9)]);
 }
 
 /// Returns a publisher with a backlog of 16 KiB messages, which no neighbor has acknowledged in time.
@@ -221,6 +312,14 @@ fn publisher_offers_a_batch_that_has_not_spread() {
     stage.run_for(7 * SECOND / 2);
     assert!([(2, 2), (3, 2), (1, 3), (3, 3)].iter().all(|late| offered(&stage).contains(late)));
     assert!(!offered(&stage).contains(&(1, 2)), "its seed is in flight");
+}
+
+#[test]
+fn publisher_answers_a_want_without_the_batches_that_it_is_seeding() {
+    let mut stage = congested_publisher(Features::SUPPORTED);
+    stage.control(stage.link(2), Extension::Have(vec![range(ME, 3, 3)]).to_frame());
+    stage.control(stage.link(1), Extension::Want(range(ME, 2, 10)).to_frame());
+    assert_eq!(offered(&stage), [(1, 3)]);
 }
 
 #[test]
