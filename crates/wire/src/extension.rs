@@ -90,6 +90,13 @@ pub enum Extension {
     Have(Vec<StreamRange>),
     /// Asks for offers of the swarmed batches with these messages.
     Want(StreamRange),
+    /// Names the member that an open [`RollCall`](crate::RollCall) of the receiver waits for.
+    Awaited {
+        /// The nonce of the roll call.
+        nonce: u64,
+        /// The sender, or a member behind it.
+        member: NodeId,
+    },
 }
 
 /// The status that a neighbor reports about itself, such as its uptime and whether it is a custodian.
@@ -161,7 +168,7 @@ impl Extension {
             Self::Stripe { .. } => Features::STRIPES,
             Self::Expulsions(_) => Features::EXPULSIONS,
             Self::Select { .. } | Self::Selected { .. } | Self::Backbone(_) => Features::SELECTION,
-            Self::Have(_) | Self::Want(_) => Features::SWARM,
+            Self::Have(_) | Self::Want(_) | Self::Awaited { .. } => Features::SWARM,
         }
     }
 
@@ -204,6 +211,10 @@ impl Extension {
             Self::Backbone(label) => Kind::Backbone(label.to_proto()),
             Self::Have(batches) => Kind::Have(proto::Have { batches: ranges_to_proto(batches) }),
             Self::Want(messages) => Kind::Want(messages.to_proto()),
+            Self::Awaited { nonce, member } => Kind::Awaited(proto::Awaited {
+                nonce: *nonce,
+                member: Bytes::copy_from_slice(member.as_bytes()),
+            }),
         };
         let payload = proto::Extension { kind: Some(kind) }.encode_to_vec().into();
         ControlFrame::Direct { nonce: Self::NONCE, payload }
@@ -258,6 +269,9 @@ impl Extension {
             Kind::Selected(proto::Selected { serial, complete }) => Self::Selected { serial, complete },
             Kind::Backbone(label) => Self::Backbone(BackboneLabel::from_proto(&label)?),
             Kind::Want(messages) => Self::Want(StreamRange::from_proto(&messages)?),
+            Kind::Awaited(proto::Awaited { nonce, member }) => {
+                Self::Awaited { nonce, member: NodeId::decode("member", &member)? }
+            }
             Kind::Have(proto::Have { batches }) => {
                 limit("batches", batches.len(), EXTENSION_STREAMS_MAX)?;
                 Self::Have(ranges_from_proto(&batches)?)
@@ -348,6 +362,7 @@ mod tests {
             Extension::Stripe { messages: ranges[0].clone(), forwarder: stream.origin },
             Extension::Have(ranges.clone()),
             Extension::Want(ranges[0].clone()),
+            Extension::Awaited { nonce: 7, member: NodeId::from_bytes([3; 32]) },
             Extension::TimelineRequest(stream),
             Extension::CustodyRequest(CustodyRequest { nonce: 1, ranges, hops_left: 2, transfer: true }),
             Extension::CustodyReply { nonce: 1, positions: vec![position("c", 7)] },

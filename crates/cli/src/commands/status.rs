@@ -228,6 +228,9 @@ pub(super) fn status_table(status: &Status, stats: &MeshStats) -> String {
         };
         text += &format!("\nresolver    {}: {health}", resolver.resolver);
     }
+    if let Some(member) = status.awaited_member {
+        text += &format!("\nwaits for   {}", member.short());
+    }
     if let Some(mapped) = status.mapped {
         text += &format!("\nmapped to   {mapped}");
     }

@@ -53,6 +53,7 @@ impl Node {
                 self.broadcast.on_have(&mut broadcast_env!(self), now, from, &batches);
             }
             Extension::Want(messages) => self.broadcast.on_want(&mut broadcast_env!(self), from, &messages),
+            Extension::Awaited { nonce, member } => self.publish.on_awaited(from, nonce, member),
             Extension::Select { serial, channels } => {
                 self.links.set_selection(from, channels.into_iter().collect());
                 self.broadcast.on_select(&mut broadcast_env!(self), now, from, serial);

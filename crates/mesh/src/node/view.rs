@@ -92,6 +92,14 @@ impl Node {
         })
     }
 
+    /// Returns the slow member that this node's blocked publishes wait for, if any.
+    ///
+    /// Members report it without proof. One of release 0.4.0 or earlier is also named for the members behind it.
+    #[must_use]
+    pub const fn awaited_member(&self) -> Option<NodeId> {
+        self.publish.awaited_member()
+    }
+
     /// Returns a member's display name, if the member is known.
     #[must_use]
     pub fn name_of(&self, node: NodeId) -> Option<&MemberName> {

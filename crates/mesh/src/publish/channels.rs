@@ -273,6 +273,10 @@ impl Publishing {
         self.busy.iter().filter_map(|channel| self.channels.get_key_value(channel))
     }
 
+    pub(super) fn busy_count(&self) -> usize {
+        self.busy.len()
+    }
+
     pub(super) fn uncommitted(&self) -> impl Iterator<Item = (&ChannelName, &Outgoing)> {
         self.uncommitted.iter().filter_map(|channel| self.channels.get_key_value(channel))
     }

@@ -27,7 +27,7 @@ mod window;
 
 use std::collections::VecDeque;
 
-use peerchannel_wire::LoggedBatch;
+use peerchannel_wire::{LoggedBatch, NodeId};
 
 use self::acks::Receiver;
 use self::channels::Publishing;
@@ -53,6 +53,8 @@ use crate::store::Store;
 pub(crate) struct Publisher {
     publishing: Publishing,
     roll_calls: AckAggregation,
+    /// The member that blocked publishes waited for at the last tick of the roll calls.
+    awaited: Option<NodeId>,
     queries: DeliveryQueries,
     custody: Custody,
     peers: PerLink<Receiver>,

@@ -64,6 +64,16 @@ impl Publisher {
         self.publishing.priority(channel)
     }
 
+    /// Implements `Node::is_quiet`. All channels with messages in flight get an equal share of each window's reserve.
+    pub(crate) fn is_quiet(&self, cx: &Context, channel: &ChannelName, size: usize) -> bool {
+        let shares = RESERVE_DIVISOR * self.publishing.busy_count().max(1) as u64;
+        let own = self.publishing.channels.get(channel);
+        let unconfirmed = own.map_or(0, |own| own.unconfirmed_bytes) + size;
+        let unreached = own.map_or(0, Outgoing::unreached_bytes) + size as u64;
+        unconfirmed as u64 <= cx.config.publish_window_bytes as u64 / shares
+            && unreached <= self.mesh_window(cx) / shares
+    }
+
     /// Checks that a channel can be used now. If too many channels have messages in flight, a reliable
     /// message is rejected with the same backpressure error as for a full window.
     pub(super) fn check_channel(
@@ -151,6 +161,13 @@ impl Publisher {
             bulk || link.level != Level::Low
         };
         env.links.flooding().any(|link| self.peers.of(link).is_waited_for(link) && is_high(link))
+    }
+
+    /// Returns whether a publish is blocked by sent messages that members lack, and not by this node's own uplink.
+    pub(super) fn is_blocked_by_members(&self, cx: &Context) -> bool {
+        let unsent: usize = self.publishing.busy().map(|(_, outgoing)| outgoing.gathered_bytes()).sum();
+        let window = self.mesh_window(cx).min(cx.config.publish_window_bytes as u64);
+        self.publishing.rejected.any() && self.publishing.unreached_bytes() >= unsent as u64 + window / 4
     }
 
     /// Emits `Event::PublishReady` once a rejected publish can succeed.

@@ -25,6 +25,7 @@
 
 mod access;
 mod anchors;
+mod awaited;
 mod catch_up;
 mod command;
 mod context;
@@ -71,6 +72,7 @@ use tokio::task::{JoinHandle, yield_now};
 use tracing::Instrument as _;
 
 use self::anchors::Anchors;
+use self::awaited::AwaitedMember;
 use self::context::Context;
 use self::credentials::Credentials;
 use self::discovery::Discovery;
@@ -126,6 +128,7 @@ struct Driver {
     anchors: Option<Anchors>,
     credentials: Credentials,
     recording: Recording,
+    awaited: AwaitedMember,
     shutdown: Shutdown,
 }
 
@@ -258,6 +261,7 @@ impl Driver {
         self.links.flush();
         if self.recording.is_due(pause.due()) {
             self.recording.record(&self.view().stats());
+            self.awaited.update(&self.cx);
         }
     }
 

@@ -17,7 +17,7 @@ use crate::types::PublishError;
 /// this overhead fit into a datagram, the exact size need not be calculated.
 const VOLATILE_OVERHEAD: usize = 384;
 
-/// The blocked publishes. Those of one channel keep their call order, and block no other channel.
+/// The blocked publishes. Those of one channel keep their call order, and block no quiet channel.
 #[derive(Default)]
 pub(super) struct Publishing {
     // Holds at most `BLOCKED_MAX` requests, of which half may have been cancelled.
@@ -46,7 +46,7 @@ impl Publishing {
             let _ = request.reply.send(result);
             return;
         }
-        if !self.blocked.iter().any(|earlier| earlier.channel == request.channel) {
+        if !self.must_wait(core, &request) {
             if let Some(request) = try_publish(core, request) {
                 self.add(request);
             }
@@ -56,6 +56,18 @@ impl Publishing {
             // The request would have to wait behind earlier ones.
             let _ = request.reply.send(Err(Rejection::Busy.into()));
         }
+    }
+
+    /// Returns whether a request has to wait behind a blocked one. A quiet channel overtakes those of other channels; a
+    /// busy one would take all the space that they wait for.
+    fn must_wait(&self, core: &SharedCore, request: &PublishRequest) -> bool {
+        core.with(|core, _| {
+            let is_quiet = core.is_quiet(&request.channel, request.payload.len());
+            let priority = core.priority(&request.channel);
+            self.blocked.iter().any(|earlier| {
+                earlier.channel == request.channel || !is_quiet && core.priority(&earlier.channel) == priority
+            })
+        })
     }
 
     /// Records that the core accepts messages again.

@@ -15,6 +15,7 @@ use zeroize::Zeroizing;
 
 use super::Driver;
 use super::anchors::Anchors;
+use super::awaited::AwaitedMember;
 use super::command::{Command, ask};
 use super::context::Context;
 use super::credentials::Credentials;
@@ -328,6 +329,7 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     let network_changes = state.network().subscribe();
     let mut driver = Driver {
         recording: Recording::new(&info),
+        awaited: AwaitedMember::default(),
         cx: Context {
             core,
             node,

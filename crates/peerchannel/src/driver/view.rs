@@ -114,6 +114,7 @@ impl View<'_> {
             relays: self.network.reachability().relays(),
             mapped: self.network.reachability().mapped(),
             websocket_url: self.cx.node.state().websocket_url(),
+            awaited_member: self.cx.core.with(|core, _| core.awaited_member()),
         }
     }
 

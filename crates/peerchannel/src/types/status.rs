@@ -128,6 +128,8 @@ pub struct Status {
     pub mapped: Option<SocketAddr>,
     /// The URL at which this node accepts WebSockets; see [`Join::websocket`](crate::Join::websocket).
     pub websocket_url: Option<WebSocketUrl>,
+    /// The slow member that this node's publishes wait for, if any. It need not be a neighbor.
+    pub awaited_member: Option<NodeId>,
 }
 
 /// Counters since the mesh was joined, and a few gauges.

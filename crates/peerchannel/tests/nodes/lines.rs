@@ -6,7 +6,7 @@ use std::time::Duration;
 use peerchannel::{Config, Mesh};
 use peerchannel_simnet::{Conditions, Network};
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::world::{next_message, within};
 
@@ -102,6 +102,28 @@ async fn quiet_channel_does_not_wait_behind_a_busy_one() {
     assert_eq!(homes.members[1].stats().await.unwrap().mesh.duplicates, 0);
 }
 
+#[tokio::test(start_paused = true)]
+async fn blocked_publish_is_not_starved_by_a_channel_that_never_waits() {
+    let homes = Homes::new(2, 0.0).await;
+    let _viewer = homes.members[1].channel("video").subscribe();
+    let video = homes.members[0].channel("video");
+    let feed = async {
+        loop {
+            let _ = video.try_publish(vec![0; SIZE]).await;
+            sleep(line_time(1) / 4).await;
+        }
+    };
+    let upload = async {
+        sleep(Duration::from_secs(1)).await;
+        let files = homes.members[0].channel("files");
+        timeout(Duration::from_secs(3), files.publish(vec![0; 200_000])).await
+    };
+    tokio::select! {
+        _ = feed => {}
+        published = upload => drop(published.expect("the publish is starved").unwrap()),
+    }
+}
+
 /// A publisher that uploaded every copy itself would take four times as long.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
@@ -137,6 +159,25 @@ async fn slow_member_paces_a_publisher_only_if_it_reads_the_channel() {
             }
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn publisher_names_the_reader_that_it_waits_for() {
+    let homes = Homes::new(3, 0.0).await;
+    let mut reader = homes.members[2].channel("c").subscribe().lossless();
+    let stream = homes.stream(1, 2000);
+    assert_eq!(homes.members[0].status().await.unwrap().awaited_member, None);
+    let awaited = within(async {
+        loop {
+            next_message(&mut reader).await;
+            sleep(line_time(8)).await;
+            if let Some(member) = homes.members[0].status().await.unwrap().awaited_member {
+                return member;
+            }
+        }
+    });
+    assert_eq!(awaited.await, homes.members[2].node_id());
+    stream.abort();
 }
 
 /// The stream's receivers assert that nothing is lost, repeated or out of order.

@@ -1647,7 +1647,7 @@ impl ExpulsionsKind {
 pub struct Extension {
     #[prost(
         oneof = "extension::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 14, 15, 16, 17, 18"
+        tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
     )]
     pub kind: ::core::option::Option<extension::Kind>,
 }
@@ -1697,6 +1697,8 @@ pub mod extension {
         /// Asks for a `Have` of the swarmed batches with these messages.
         #[prost(message, tag = "18")]
         Want(super::StreamRange),
+        #[prost(message, tag = "19")]
+        Awaited(super::Awaited),
     }
 }
 /// Offers swarmed batches, which the receiver may pull. For their origin, it acknowledges them.
@@ -1705,6 +1707,15 @@ pub struct Have {
     /// The messages of each batch.
     #[prost(message, repeated, tag = "1")]
     pub batches: ::prost::alloc::vec::Vec<StreamRange>,
+}
+/// Names the member that an open `RollCall` of the receiver waits for, for diagnostics.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Awaited {
+    #[prost(fixed64, tag = "1")]
+    pub nonce: u64,
+    /// The node id of the sender, or of a member behind it.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub member: ::prost::bytes::Bytes,
 }
 /// Announces that the sender sends one of its own batches to a single neighbor, which forwards the
 /// batch to the other neighbors.

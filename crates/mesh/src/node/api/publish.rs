@@ -249,4 +249,11 @@ impl Node {
     pub fn priority(&self, channel: &ChannelName) -> Priority {
         self.publish.priority(channel)
     }
+
+    /// Returns whether a channel has so little in flight that a message of `size` bytes may overtake the blocked
+    /// messages of other channels. Such messages cannot delay [`Event::PublishReady`](crate::Event::PublishReady) forever.
+    #[must_use]
+    pub fn is_quiet(&self, channel: &ChannelName, size: usize) -> bool {
+        self.publish.is_quiet(&self.cx, channel, size)
+    }
 }

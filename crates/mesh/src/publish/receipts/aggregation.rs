@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use peerchannel_wire::{Sequence, StreamId, StreamRange};
+use peerchannel_wire::{NodeId, Sequence, StreamId, StreamRange};
 
 use crate::input::LinkId;
 use crate::time::Time;
@@ -28,6 +28,8 @@ pub(crate) struct Downstream {
     members: u32,
     /// Whether the neighbor has sent its final answer to the roll call, or its link was lost.
     complete: bool,
+    /// The member that the neighbor says it waits for.
+    pub(super) awaited: Option<NodeId>,
     /// The start of the current measurement of the neighbor's receive rate. `from` is the neighbor's stream
     /// position at the start.
     since: Time,
@@ -52,7 +54,17 @@ pub(crate) enum Pace {
 
 impl Downstream {
     pub(in crate::publish) fn new(link: LinkId, now: Time, goal: Sequence) -> Self {
-        Self { link, position: None, members: 0, complete: false, since: now, from: None, heard: now, goal }
+        Self {
+            link,
+            position: None,
+            members: 0,
+            complete: false,
+            awaited: None,
+            since: now,
+            from: None,
+            heard: now,
+            goal,
+        }
     }
 
     /// Returns the neighbor's last reported position.
@@ -117,6 +129,8 @@ pub(crate) struct Call {
     pub(super) kept: u64,
     /// The position and member count last reported upstream.
     pub(super) reported: (Sequence, u32),
+    /// The awaited member last reported upstream.
+    pub(super) awaited: Option<NodeId>,
 }
 
 impl Call {
@@ -128,8 +142,12 @@ impl Call {
     }
 
     /// Returns the neighbors that have not sent their final answer to this roll call yet.
+    pub(super) fn pending(&self) -> impl Iterator<Item = &Downstream> {
+        self.asked.iter().filter(|asked| !asked.complete)
+    }
+
     pub(super) fn pending_links(&self) -> impl Iterator<Item = LinkId> {
-        self.asked.iter().filter(|asked| !asked.complete).map(|asked| asked.link)
+        self.pending().map(|asked| asked.link)
     }
 }
 
@@ -294,6 +312,7 @@ mod tests {
         Call {
             nonce,
             upstream: Some(LinkId(upstream)),
+            awaited: None,
             messages: StreamRange::new(stream, seq(1), seq(10)).unwrap(),
             had: seq(10),
             count: true,

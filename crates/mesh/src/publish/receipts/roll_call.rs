@@ -116,6 +116,7 @@ impl Publisher {
             bytes,
             kept,
             reported,
+            awaited: None,
         });
         if !count {
             env.cx.timers.set_by(Timer::Lag, now + CHECK_EVERY);
@@ -203,12 +204,7 @@ impl Publisher {
     fn end_if_done(&mut self, env: &mut Env<'_>, now: Time, nonce: u64) {
         let Some(call) = self.roll_calls.get(nonce) else { return };
         let patient = call.count && now.since(call.since) < GRACE;
-        let waits = |id| {
-            patient
-                || env.links.get(id).is_some_and(|link| self.peers.of(link).keeps_up)
-                    && !self.may_excuse(env, id, call)
-                    && !may_never_answer(env, id, call)
-        };
+        let waits = |id| patient || self.waits_for(env, id, call);
         // These nodes pass on the backpressure of the members behind them, but apply none themselves.
         let is_bystander = !call.count && !env.broadcast.is_subscribed(&call.messages.stream().channel);
         let is_exempt = (env.cx.config.intermittent || is_bystander) && call.upstream.is_some() && !patient;
@@ -216,6 +212,13 @@ impl Publisher {
         if here && !call.pending_links().any(waits) || now.since(call.since) >= LIFETIME {
             self.end_call(env, now, nonce);
         }
+    }
+
+    /// Returns whether a call stays open until a neighbor has answered it.
+    pub(super) fn waits_for(&self, env: &Env<'_>, id: LinkId, call: &Call) -> bool {
+        env.links.get(id).is_some_and(|link| self.peers.of(link).keeps_up)
+            && !self.may_excuse(env, id, call)
+            && !may_never_answer(env, id, call)
     }
 
     fn end_call(&mut self, env: &mut Env<'_>, now: Time, nonce: u64) {
@@ -252,6 +255,7 @@ impl Publisher {
         self.detect_slow_neighbors(env, now);
         self.end_calls_if_done(env, now);
         self.report_progress(env);
+        self.report_awaited(env, now);
         self.poll_queries(env, now);
         self.resume_calls(env, now);
         if !self.roll_calls.is_empty() {

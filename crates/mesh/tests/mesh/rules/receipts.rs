@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_mesh::{Config, Event, Input};
 use peerchannel_wire::{
-    ChannelName, ControlFrame, DataFrame, Epoch, Features, Flood, Position, Receipt, RollCall, Route,
-    Sequence, StreamId, StreamRange, UnsignedBatch,
+    ChannelName, ControlFrame, DataFrame, Epoch, Extension, Features, Flood, NodeId, Position, Receipt,
+    RollCall, Route, Sequence, StreamId, StreamRange, UnsignedBatch,
 };
 
 use crate::stage::{Action, ME, SECOND, Stage, id};
@@ -81,6 +81,33 @@ fn asked(stage: &mut Stage) -> Vec<(u16, u64)> {
         _ => None,
     });
     calls.collect()
+}
+
+/// Drains the log, and returns the recipient of each report of an awaited member, and that member.
+fn awaited(stage: &mut Stage) -> Vec<(u16, NodeId)> {
+    let log = std::mem::take(&mut stage.log);
+    let reports = log.into_iter().filter_map(|(_, to, action)| {
+        let Action::Send(ControlFrame::Direct { payload, .. }) = action else { return None };
+        let Ok(Some(Extension::Awaited { member, .. })) = Extension::decode(payload) else { return None };
+        Some((to, member))
+    });
+    reports.collect()
+}
+
+#[test]
+fn awaited_member_is_reported_upstream_when_it_changes() {
+    let mut stage = stage(2);
+    call(&mut stage, 1, 77, 1, 1);
+    stage.run_for(SECOND);
+    assert_eq!(awaited(&mut stage), [], "this node lacks the message itself");
+
+    push(&mut stage, 1, 1);
+    stage.run_for(SECOND);
+    assert_eq!(awaited(&mut stage), [(1, id(2))]);
+
+    stage.control(stage.link(2), Extension::Awaited { nonce: 77, member: id(100) }.to_frame());
+    stage.run_for(SECOND);
+    assert_eq!(awaited(&mut stage), [(1, id(100))]);
 }
 
 #[test]
