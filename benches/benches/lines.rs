@@ -4,7 +4,7 @@
 //! reports the rate of the slowest reader, and the chat's delay. Without arguments, it runs the [`ROWS`]:
 //!
 //! ```text
-//! cargo xtask bench lines members=17,mbit=10,offer=2
+//! cargo xtask bench lines --simulated members=17,mbit=10,offer=2
 //! ```
 #![allow(clippy::print_stdout, clippy::cast_precision_loss, reason = "a benchmark prints its figures")]
 

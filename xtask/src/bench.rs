@@ -35,7 +35,8 @@ pub(crate) fn run(typed: &[&str]) -> Result<(), String> {
         ] if record => {
             return Err(format!("`bench {name}` prints its table: leave --record out"));
         }
-        [name @ ("cursor" | "lines" | "memory" | "rights" | "wire"), rest @ ..] => {
+        ["lines", rest @ ..] => return process::run(&mut lines(rest, &target)),
+        [name @ ("cursor" | "memory" | "rights" | "wire"), rest @ ..] => {
             return process::run(cargo(&bench(name)).args(rest));
         }
         ["idle", rest @ ..] => return idle::run(rest),
@@ -71,16 +72,39 @@ const fn bench(name: &str) -> [&str; 7] {
     ["bench", "--locked", "--package", "peerchannel-benches", "--bench", name, "--"]
 }
 
-fn comparison(args: &[&str], target: &Path, figures: &Path) -> Command {
+fn lines(args: &[&str], target: &Path) -> Command {
+    if args.contains(&"--simulated") {
+        let mut command = cargo(&bench("lines"));
+        command.args(args.iter().filter(|arg| **arg != "--simulated"));
+        return command;
+    }
+    let mut command = rivals(selected_systems(args).or(Some("zenoh")), target);
+    command.arg("lines").args(args);
+    command
+}
+
+/// Returns the value of `--only`.
+fn selected_systems<'a>(args: &[&'a str]) -> Option<&'a str> {
+    args.iter().copied().skip_while(|arg| *arg != "--only").nth(1)
+}
+
+/// Returns the command that runs `benches/rivals`, built with the comma-separated `systems` or the default ones.
+fn rivals(systems: Option<&str>, target: &Path) -> Command {
     // Run in the caller's directory, since path arguments are relative to it. No `--locked`: the lock file
     // also lists the dependencies of this workspace's crates, which change with them.
     let mut command = cargo_here(&["run", "--release", "--manifest-path"]);
     command.arg(root().join("benches/rivals/Cargo.toml")).arg("--target-dir").arg(target);
-    if let Some(only) = args.iter().skip_while(|arg| **arg != "--only").nth(1) {
-        let named: Vec<&str> = only.split(',').filter(|name| OPTIONAL.contains(name)).collect();
+    if let Some(systems) = systems {
+        let named: Vec<&str> = systems.split(',').filter(|name| OPTIONAL.contains(name)).collect();
         command.args(["--no-default-features", "--features", &named.join(",")]);
     }
-    command.arg("--").args(args);
+    command.arg("--");
+    command
+}
+
+fn comparison(args: &[&str], target: &Path, figures: &Path) -> Command {
+    let mut command = rivals(selected_systems(args), target);
+    command.args(args);
     if !args.iter().any(|arg| ["--json", "--list", "--help", "run"].contains(arg)) {
         command.arg("--json").arg(figures);
     }
@@ -112,6 +136,13 @@ mod tests {
         assert!(some.contains(" --no-default-features --features iroh -- lone-50 --only"), "{some}");
         let all = line(&["--quick"]);
         assert!(all.contains("--target-dir t -- --quick --json f"), "{all}");
+    }
+
+    #[test]
+    fn lines_run_beside_zenoh_unless_they_are_simulated() {
+        let line = |args: &[&str]| shown(&lines(args, Path::new("t")));
+        assert!(line(&["members=2"]).ends_with(" --features zenoh -- lines members=2"));
+        assert!(line(&["members=2", "--simulated"]).ends_with(" --bench lines -- members=2"));
     }
 
     #[test]

@@ -7,6 +7,7 @@
 
 mod contender;
 mod figures;
+mod lines;
 mod measure;
 mod port_meter;
 mod report;
@@ -32,6 +33,7 @@ const RUNS: usize = 5;
 const USAGE: &str = "\
 usage: rivals [ROW...] [--all] [--quick] [--only SYSTEM,...] [--runs N] [--check] [--json FILE]
        rivals run ROW SYSTEM [--quick | --messages N]
+       rivals lines --help
 
   ROW       a row's name, `lone-2`, or a prefix, `lone`; default: the rows that --list marks
   --all     every row
@@ -59,6 +61,7 @@ fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     let outcome = match words.as_slice() {
+        ["lines", rest @ ..] => lines::main(rest),
         ["run", row, system, rest @ ..] => run(row, system, rest),
         // Match anywhere, because `cargo xtask bench` adds its own arguments.
         words if words.contains(&"--list") => {

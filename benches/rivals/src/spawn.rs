@@ -51,7 +51,8 @@ const ENTER: &str = "ip link set lo up && ip address add 192.0.2.1/32 dev lo && 
                      ip route add default dev lo && exec \"$0\" \"$@\"";
 
 /// The PID namespace ends any server that a run has started, even after a timeout.
-const UNSHARE: [&str; 6] = ["--user", "--map-root-user", "--net", "--pid", "--fork", "--kill-child"];
+pub(crate) const UNSHARE: [&str; 6] =
+    ["--user", "--map-root-user", "--net", "--pid", "--fork", "--kill-child"];
 
 /// The environment variable that is set for a run in a network namespace of its own.
 const ISOLATED: &str = "RIVALS_ISOLATED";

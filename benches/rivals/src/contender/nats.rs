@@ -4,7 +4,7 @@
 //! because counting a client's bytes needs its local port, which `async-nats` does not reveal.
 
 use std::io::BufRead as _;
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +29,8 @@ impl Contender for Nats {
     const WARM_UP: Duration = super::SHORT_WARM_UP;
 
     async fn start(&self, ears: Vec<Ear>) -> Result<Vec<Client>> {
-        let server = Arc::new(Server::start()?);
+        let mut command = system_program("nats-server");
+        let server = Arc::new(Server::start(command.args(["--addr", "127.0.0.1", "--port", "-1"]))?);
         let mut clients = Vec::new();
         for ear in ears {
             clients.push(Client::connect(server.clone(), ear).await?);
@@ -38,49 +39,67 @@ impl Contender for Nats {
     }
 }
 
-/// A connection to the server.
+/// A connection that keeps its server running.
 #[derive(Debug)]
 pub(crate) struct Client {
-    writer: Arc<Mutex<OwnedWriteHalf>>,
-    port: u16,
-    _reading: JoinSet<Result<()>>,
+    connection: Connection,
     _server: Arc<Server>,
 }
 
 impl Client {
     async fn connect(server: Arc<Server>, ear: Ear) -> Result<Self> {
-        let mut stream = TcpStream::connect(&server.address).await?;
-        stream.set_nodelay(true)?;
-        let port = stream.local_addr()?.port();
-        let greeting = format!("CONNECT {{\"verbose\":false,\"echo\":false}}\r\nSUB {FIRST} 1\r\n");
-        stream.write_all(greeting.as_bytes()).await?;
-        if ear.interest() == Interest::Both {
-            stream.write_all(format!("SUB {SECOND} 2\r\n").as_bytes()).await?;
-        }
-        let (reader, writer) = stream.into_split();
-        let writer = Arc::new(Mutex::new(writer));
-        let mut reading = JoinSet::new();
-        reading.spawn(read(BufReader::new(reader), writer.clone(), ear));
-        Ok(Self { writer, port, _reading: reading, _server: server })
-    }
-
-    async fn send(&self, subject: &str, body: &[u8]) -> Result<()> {
-        let head = format!("PUB {subject} {}\r\n", body.len());
-        Ok(self.writer.lock().await.write_all(&[head.as_bytes(), body, b"\r\n"].concat()).await?)
+        let subjects: &[&str] = if ear.interest() == Interest::Both { &[FIRST, SECOND] } else { &[FIRST] };
+        let connection = Connection::open(&server.address, subjects, move |_, body| ear.hear(body)).await?;
+        Ok(Self { connection, _server: server })
     }
 }
 
 impl Node for Client {
     async fn publish(&self, body: Bytes) -> Result<()> {
-        self.send(FIRST, &body).await
+        self.connection.send(FIRST, &body).await
     }
 
     async fn publish_second(&self, body: Bytes) -> Result<()> {
-        self.send(SECOND, &body).await
+        self.connection.send(SECOND, &body).await
     }
 
     fn port(&self) -> Option<u16> {
-        Some(self.port)
+        Some(self.connection.port)
+    }
+}
+
+/// A connection to a server.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    writer: Arc<Mutex<OwnedWriteHalf>>,
+    port: u16,
+    _reading: JoinSet<Result<()>>,
+}
+
+impl Connection {
+    /// Subscribes to `subjects`. `deliver` gets the subject and the body of each message.
+    pub(crate) async fn open(
+        address: &str,
+        subjects: &[&str],
+        deliver: impl Fn(&str, &[u8]) + Send + 'static,
+    ) -> Result<Self> {
+        let mut stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        let port = stream.local_addr()?.port();
+        stream.write_all(b"CONNECT {\"verbose\":false,\"echo\":false}\r\n").await?;
+        for (id, subject) in (1..).zip(subjects) {
+            stream.write_all(format!("SUB {subject} {id}\r\n").as_bytes()).await?;
+        }
+        let (reader, writer) = stream.into_split();
+        let writer = Arc::new(Mutex::new(writer));
+        let mut reading = JoinSet::new();
+        reading.spawn(read(BufReader::new(reader), writer.clone(), deliver));
+        Ok(Self { writer, port, _reading: reading })
+    }
+
+    pub(crate) async fn send(&self, subject: &str, body: &[u8]) -> Result<()> {
+        let head = format!("PUB {subject} {}\r\n", body.len());
+        Ok(self.writer.lock().await.write_all(&[head.as_bytes(), body, b"\r\n"].concat()).await?)
     }
 }
 
@@ -88,15 +107,16 @@ impl Node for Client {
 async fn read(
     mut reader: BufReader<OwnedReadHalf>,
     writer: Arc<Mutex<OwnedWriteHalf>>,
-    ear: Ear,
+    deliver: impl Fn(&str, &[u8]),
 ) -> Result<()> {
     let mut line = String::new();
     while reader.read_line(&mut line).await? > 0 {
         match line.split_whitespace().collect::<Vec<_>>()[..] {
-            ["MSG", .., size] => {
-                let mut body = vec![0; size.parse::<usize>()? + "\r\n".len()];
+            ["MSG", subject, .., size] => {
+                let size = size.parse()?;
+                let mut body = vec![0; size + "\r\n".len()];
                 reader.read_exact(&mut body).await?;
-                ear.hear(&body);
+                deliver(subject, &body[..size]);
             }
             ["PING"] => writer.lock().await.write_all(b"PONG\r\n").await?,
             _ => {}
@@ -108,15 +128,15 @@ async fn read(
 
 /// The server's process, which is killed when this is dropped.
 #[derive(Debug)]
-struct Server {
+pub(crate) struct Server {
     child: Child,
     address: String,
 }
 
 impl Server {
-    fn start() -> Result<Self> {
-        let mut command = system_program("nats-server");
-        command.args(["--addr", "127.0.0.1", "--port", "-1"]).stdout(Stdio::null()).stderr(Stdio::piped());
+    /// Runs a command of `nats-server`, and returns when that accepts clients.
+    pub(crate) fn start(command: &mut Command) -> Result<Self> {
+        command.stdout(Stdio::null()).stderr(Stdio::piped());
         let child = command.spawn().map_err(|error| format!("install nats-server: {error}"))?;
         let mut server = Self { child, address: String::new() };
         let log = std::io::BufReader::new(server.child.stderr.as_mut().ok_or("the server has no log")?);
@@ -124,7 +144,7 @@ impl Server {
             .lines()
             .map_while(std::io::Result::ok)
             .find_map(|line| Some(line.split_once("Listening for client connections on ")?.1.to_owned()));
-        server.address = address.ok_or("nats-server did not start")?;
+        server.address = address.ok_or("nats-server did not start: is it installed?")?;
         Ok(server)
     }
 }
