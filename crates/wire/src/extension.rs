@@ -97,6 +97,10 @@ pub enum Extension {
         /// The sender, or a member behind it.
         member: NodeId,
     },
+    /// Asks the receiver to pause the volatile messages of a stream, which the sender gets from others.
+    Mute(StreamId),
+    /// Ends all of the sender's mutes.
+    Unmute,
 }
 
 /// The status that a neighbor reports about itself, such as its uptime and whether it is a custodian.
@@ -168,7 +172,9 @@ impl Extension {
             Self::Stripe { .. } => Features::STRIPES,
             Self::Expulsions(_) => Features::EXPULSIONS,
             Self::Select { .. } | Self::Selected { .. } | Self::Backbone(_) => Features::SELECTION,
-            Self::Have(_) | Self::Want(_) | Self::Awaited { .. } => Features::SWARM,
+            Self::Have(_) | Self::Want(_) | Self::Awaited { .. } | Self::Mute(_) | Self::Unmute => {
+                Features::SWARM
+            }
         }
     }
 
@@ -210,6 +216,8 @@ impl Extension {
             &Self::Selected { serial, complete } => Kind::Selected(proto::Selected { serial, complete }),
             Self::Backbone(label) => Kind::Backbone(label.to_proto()),
             Self::Have(batches) => Kind::Have(proto::Have { batches: ranges_to_proto(batches) }),
+            Self::Mute(stream) => Kind::Mute(stream.to_proto()),
+            Self::Unmute => Kind::Unmute(proto::Unmute {}),
             Self::Want(messages) => Kind::Want(messages.to_proto()),
             Self::Awaited { nonce, member } => Kind::Awaited(proto::Awaited {
                 nonce: *nonce,
@@ -268,6 +276,8 @@ impl Extension {
             }
             Kind::Selected(proto::Selected { serial, complete }) => Self::Selected { serial, complete },
             Kind::Backbone(label) => Self::Backbone(BackboneLabel::from_proto(&label)?),
+            Kind::Mute(stream) => Self::Mute(StreamId::from_proto(&stream)?),
+            Kind::Unmute(proto::Unmute {}) => Self::Unmute,
             Kind::Want(messages) => Self::Want(StreamRange::from_proto(&messages)?),
             Kind::Awaited(proto::Awaited { nonce, member }) => {
                 Self::Awaited { nonce, member: NodeId::decode("member", &member)? }
@@ -363,6 +373,8 @@ mod tests {
             Extension::Have(ranges.clone()),
             Extension::Want(ranges[0].clone()),
             Extension::Awaited { nonce: 7, member: NodeId::from_bytes([3; 32]) },
+            Extension::Mute(stream.clone()),
+            Extension::Unmute,
             Extension::TimelineRequest(stream),
             Extension::CustodyRequest(CustodyRequest { nonce: 1, ranges, hops_left: 2, transfer: true }),
             Extension::CustodyReply { nonce: 1, positions: vec![position("c", 7)] },

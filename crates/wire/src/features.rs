@@ -68,7 +68,7 @@ impl Features {
     pub const STRIPES: Self = Self(1 << 11);
 
     /// The swarm: members offer and pull the batches of a congested channel, and so share its upload
-    /// (docs/protocol.md section 4.17).
+    /// (docs/protocol.md section 4.17). They also mute duplicate volatile messages (section 4.10).
     pub const SWARM: Self = Self(1 << 15);
 
     /// Request sessions: a byte stream carries consecutive requests, a busy worker declines, and a working one

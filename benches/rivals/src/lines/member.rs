@@ -4,13 +4,13 @@
 //! [`Reading`] at the end.
 
 use std::io;
-use std::sync::Arc;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::sleep;
 
 use super::client::{Client, Counts, Topic};
@@ -39,10 +39,27 @@ pub(super) struct Reading {
     pub(super) counts: Option<Counts>,
 }
 
-/// The time at which a message has arrived, with what is measured of it.
-enum Arrival {
-    Chat { at: Duration, due: Duration },
-    Busy { at: Duration, bytes: usize },
+/// Records the messages that a reader gets in the measured period.
+#[derive(Default)]
+struct Recorder {
+    measured: OnceLock<Range<Duration>>,
+    reading: Mutex<Reading>,
+}
+
+impl Recorder {
+    fn record(&self, topic: Topic, body: &[u8]) {
+        let now = clock();
+        let Some(measured) = self.measured.get() else { return };
+        let mut reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
+        if let (Topic::Chat, Some(due)) = (topic, body.first_chunk()) {
+            let due = Duration::from_micros(u64::from_le_bytes(*due));
+            if measured.contains(&due) {
+                reading.chat_delays.push(now - due);
+            }
+        } else if measured.contains(&now) {
+            reading.busy_bytes += body.len();
+        }
+    }
 }
 
 /// Returns the time on a clock that all processes share.
@@ -52,18 +69,11 @@ pub(super) fn clock() -> Duration {
 
 pub(super) fn main(system: System, row: Row, number: u8) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let (arrived, arrivals) = mpsc::unbounded_channel();
+    let recorder = Arc::new(Recorder::default());
     let is_reader = number >= row.publishers;
-    let deliver = move |topic: Topic, body: &[u8]| {
-        let at = clock();
-        let arrival = match (topic, body.first_chunk()) {
-            (Topic::Chat, Some(due)) => {
-                Arrival::Chat { at, due: Duration::from_micros(u64::from_le_bytes(*due)) }
-            }
-            _ => Arrival::Busy { at, bytes: body.len() },
-        };
-        // The receiver is gone after the run.
-        let _ = arrived.send(arrival);
+    let deliver = {
+        let recorder = recorder.clone();
+        move |topic: Topic, body: &[u8]| recorder.record(topic, body)
     };
     let client =
         Arc::new(runtime.block_on(Client::connect(system, &row, number, is_reader.then_some(deliver)))?);
@@ -71,7 +81,7 @@ pub(super) fn main(system: System, row: Row, number: u8) -> Result<()> {
     let mut lines = io::stdin().lines();
     let start = Duration::from_micros(lines.next().ok_or("no start time")??.parse()?);
     if is_reader {
-        let reading = runtime.block_on(read(&client, arrivals, start))?;
+        let reading = runtime.block_on(read(&client, &recorder, start))?;
         println!("{}", serde_json::to_string(&reading)?);
     } else {
         // Each has a thread, because some systems block it under backpressure.
@@ -118,8 +128,8 @@ async fn publish_busy(client: &Client, row: &Row, start: Duration) -> Result<()>
     Ok(())
 }
 
-async fn read(client: &Client, mut arrivals: UnboundedReceiver<Arrival>, start: Duration) -> Result<Reading> {
-    let measured = start + WARM_UP..start + WARM_UP + MEASURED;
+async fn read(client: &Client, recorder: &Recorder, start: Duration) -> Result<Reading> {
+    let measured = recorder.measured.get_or_init(|| start + WARM_UP..start + WARM_UP + MEASURED);
     sleep_until(measured.start).await;
     let before = client.counts().await?;
     sleep_until(measured.end).await;
@@ -127,15 +137,8 @@ async fn read(client: &Client, mut arrivals: UnboundedReceiver<Arrival>, start: 
     sleep(DRAIN).await;
 
     let counts = after.zip(before).map(|(after, before)| after.since(before));
-    let mut reading = Reading { counts, ..Reading::default() };
-    while let Ok(arrival) = arrivals.try_recv() {
-        match arrival {
-            Arrival::Chat { at, due } if measured.contains(&due) => reading.chat_delays.push(at - due),
-            Arrival::Busy { at, bytes } if measured.contains(&at) => reading.busy_bytes += bytes,
-            Arrival::Chat { .. } | Arrival::Busy { .. } => {}
-        }
-    }
-    Ok(reading)
+    let reading = std::mem::take(&mut *recorder.reading.lock().unwrap_or_else(PoisonError::into_inner));
+    Ok(Reading { counts, ..reading })
 }
 
 async fn sleep_until(time: Duration) {

@@ -54,6 +54,8 @@ impl Node {
             }
             Extension::Want(messages) => self.broadcast.on_want(&mut broadcast_env!(self), from, &messages),
             Extension::Awaited { nonce, member } => self.publish.on_awaited(from, nonce, member),
+            Extension::Mute(stream) => self.best_effort.on_mute(&self.links, now, from, stream),
+            Extension::Unmute => self.best_effort.on_unmute(from),
             Extension::Select { serial, channels } => {
                 self.links.set_selection(from, channels.into_iter().collect());
                 self.broadcast.on_select(&mut broadcast_env!(self), now, from, serial);

@@ -218,7 +218,7 @@ impl Node {
             DataFrame::Flood(flood) => self.broadcast.on_flood(&mut broadcast_env!(self), now, id, flood),
             DataFrame::Local(local) => self.best_effort.on_local(&mut best_effort_env!(self), id, local),
             DataFrame::Volatile(volatile) => {
-                self.best_effort.on_volatile(&mut best_effort_env!(self), id, volatile);
+                self.best_effort.on_volatile(&mut best_effort_env!(self), now, id, volatile);
             }
             DataFrame::Large(_) if !link.features.contains(Features::LARGE_MESSAGES) => {
                 self.violation(now, id, "a large message on a link without the feature");

@@ -33,18 +33,14 @@ impl Node {
                     self.publish.on_batch_signed(&mut publish_env!(self), now, &channel, Some(signature));
                 }
                 Some(Job::SignLocal { message, hops }) => {
-                    self.best_effort.send_local(
-                        &mut self.cx,
-                        &self.links,
-                        message.sign(Some(signature)),
-                        hops,
-                    );
+                    self.publish.send_local(&mut publish_env!(self), message.sign(Some(signature)), hops);
                     self.disconnect_if_ready(now);
                 }
                 Some(Job::SignVolatile { message, remaining_ms }) => {
                     self.best_effort.send_volatile(
                         &mut self.cx,
                         &self.links,
+                        now,
                         message.sign(Some(signature)),
                         remaining_ms,
                     );
@@ -67,7 +63,13 @@ impl Node {
                     self.best_effort.on_local_verified(&mut best_effort_env!(self), from, local, valid);
                 }
                 Some(Job::VerifyVolatile { from, volatile }) => {
-                    self.best_effort.on_volatile_verified(&mut best_effort_env!(self), from, volatile, valid);
+                    self.best_effort.on_volatile_verified(
+                        &mut best_effort_env!(self),
+                        now,
+                        from,
+                        volatile,
+                        valid,
+                    );
                 }
                 Some(Job::VerifyNotice(notice)) if valid => {
                     self.epochs.on_other_join(&mut epochs_env!(self), now, &notice);

@@ -111,6 +111,7 @@ impl Node {
         }
         self.overlay.pause_after(&overlay_env!(self), now, peer, disconnect.reason);
         self.broadcast.on_neighbor_down(&mut broadcast_env!(self), now, id);
+        self.best_effort.on_neighbor_down(&mut self.cx, &self.links, id);
         self.publish.remove_link_from_calls(&mut publish_env!(self), now, id);
         self.broadcast.cancel_uploads(&mut broadcast_env!(self), now, id);
         self.direct.on_disconnect(&mut direct_env!(self), now, id, disconnect.reason);
@@ -219,6 +220,7 @@ impl Node {
         }
         self.cx.pacing.forget_link(id);
         self.broadcast.on_neighbor_down(&mut broadcast_env!(self), now, id);
+        self.best_effort.on_neighbor_down(&mut self.cx, &self.links, id);
         self.publish.remove_link_from_calls(&mut publish_env!(self), now, id);
         self.broadcast.reassign_chunks(&mut broadcast_env!(self), now, id);
         self.publish.recompute_confirmed(&mut publish_env!(self));

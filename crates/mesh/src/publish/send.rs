@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_wire::limits::{HOPS_MAX, INTERACTIVE_BODY_MAX, KEY_MAX};
 use peerchannel_wire::{
-    AsideContent, AsideKind, Batch, ChannelName, LoggedBatch, Predecessor, Sequence, Signature, UnsignedAside,
+    Aside, AsideContent, AsideKind, Batch, ChannelName, DataLane, LoggedBatch, Predecessor, Sequence,
+    Signature, UnsignedAside,
 };
 
 use super::acks::commits_alone;
@@ -145,6 +146,10 @@ impl Publisher {
         }
         check_publish(env.cx, payload.len(), INTERACTIVE_BODY_MAX.min(env.cx.config.max_message))?;
         self.publishing.check_room(&env.cx.config, channel)?;
+        let cost = Cost::of_signing(DataLane::Interactive, payload.len());
+        if hops > 0 {
+            self.check_local_budget(env, now, cost)?;
+        }
         let verdict = self.filter_local(env, channel, &Bytes::new(), &payload);
         let (content, sequence) =
             self.best_effort_content(env, now, AsideKind::Local, channel, Bytes::new(), payload);
@@ -153,15 +158,23 @@ impl Publisher {
         let stream = content.stream.clone();
         if verdict.propagates() && hops > 0 {
             let message = UnsignedAside::new(AsideKind::Local, content);
+            self.publishing.budget.note_signing(Some(cost));
             if env.cx.config.origin_auth {
                 let transcript = message.transcript(&env.cx.me.mesh);
                 let job = env.cx.jobs.add(Job::SignLocal { message, hops });
                 env.cx.push_output(Output::Sign { job, transcript });
             } else {
-                env.best_effort.send_local(env.cx, env.links, message.sign(None), hops);
+                self.send_local(env, message.sign(None), hops);
             }
         }
         Ok(Published { stream, sequence })
+    }
+
+    /// Sends a hop-limited message of this node that has been signed.
+    pub(crate) fn send_local(&mut self, env: &mut Env<'_>, message: Aside, hops: u32) {
+        let cost = Cost::of_signing(DataLane::Interactive, message.content().payload.len());
+        self.publishing.budget.note_local_sent(cost);
+        env.best_effort.send_local(env.cx, env.links, message, hops);
     }
 
     /// Implements `Node::publish_volatile`.
@@ -192,7 +205,7 @@ impl Publisher {
                 let job = env.cx.jobs.add(Job::SignVolatile { message, remaining_ms });
                 env.cx.push_output(Output::Sign { job, transcript });
             } else {
-                env.best_effort.send_volatile(env.cx, env.links, message.sign(None), remaining_ms);
+                env.best_effort.send_volatile(env.cx, env.links, now, message.sign(None), remaining_ms);
             }
         }
         Ok(Published { stream, sequence })

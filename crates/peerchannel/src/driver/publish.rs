@@ -1,9 +1,10 @@
 //! Handling of publish commands, including the queue for those that backpressure blocks.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{HashSet, VecDeque};
+use std::mem::discriminant;
 
 use bytes::Bytes;
-use peerchannel_mesh::{Node, PublishError as Rejection, Time, Unsent};
+use peerchannel_mesh::{PublishError as Rejection, Unsent};
 use peerchannel_wire::limits::{HOPS_MAX, KEY_MAX, SEQUENCE_MAX};
 use peerchannel_wire::{
     AsideContent, AsideKind, ChannelName, LinkNumber, Sequence, Signature, StreamId, UnsignedAside, Volatile,
@@ -17,7 +18,7 @@ use crate::types::PublishError;
 /// this overhead fit into a datagram, the exact size need not be calculated.
 const VOLATILE_OVERHEAD: usize = 384;
 
-/// The blocked publishes. Those of one channel keep their call order, and block no quiet channel.
+/// The blocked publishes. Those of one channel and lane keep their call order, and block no quiet channel.
 #[derive(Default)]
 pub(super) struct Publishing {
     // Holds at most `BLOCKED_MAX` requests, of which half may have been cancelled.
@@ -38,12 +39,11 @@ impl Publishing {
         datagram_limit: usize,
         request: PublishRequest,
     ) {
-        let reliable = matches!(request.lane, PublishLane::Reliable { .. });
-        if !reliable {
-            let result =
-                core.with(|core, now| publish_best_effort(core, now, info, datagram_limit, &request));
+        if let PublishLane::Volatile { key, .. } = &request.lane
+            && let Err(error) = check_datagram(info, datagram_limit, &request.channel, key, &request.payload)
+        {
             // A send error only means that the caller stopped waiting.
-            let _ = request.reply.send(result);
+            let _ = request.reply.send(Err(error));
             return;
         }
         if !self.must_wait(core, &request) {
@@ -58,13 +58,14 @@ impl Publishing {
         }
     }
 
-    /// Returns whether a request has to wait behind a blocked one. A quiet channel overtakes those of other channels; a
-    /// busy one would take all the space that they wait for.
+    /// Returns whether a request has to wait behind a blocked one of its lane. A quiet channel overtakes those of other
+    /// channels; a busy one would take all the space that they wait for.
     fn must_wait(&self, core: &SharedCore, request: &PublishRequest) -> bool {
+        let lane = discriminant(&request.lane);
         core.with(|core, _| {
             let is_quiet = core.is_quiet(&request.channel, request.payload.len());
             let priority = core.priority(&request.channel);
-            self.blocked.iter().any(|earlier| {
+            self.blocked.iter().filter(|earlier| discriminant(&earlier.lane) == lane).any(|earlier| {
                 earlier.channel == request.channel || !is_quiet && core.priority(&earlier.channel) == priority
             })
         })
@@ -87,12 +88,12 @@ impl Publishing {
 
     /// Retries the blocked publishes.
     pub(super) fn resume(&mut self, core: &SharedCore) {
-        let mut busy = BTreeSet::new();
+        let mut busy = HashSet::new();
         for request in std::mem::take(&mut self.blocked) {
-            let blocked =
-                if busy.contains(&request.channel) { Some(request) } else { try_publish(core, request) };
+            let queue = (request.channel.clone(), discriminant(&request.lane));
+            let blocked = if busy.contains(&queue) { Some(request) } else { try_publish(core, request) };
             if let Some(request) = blocked {
-                busy.insert(request.channel.clone());
+                busy.insert(queue);
                 self.blocked.push_back(request);
             }
         }
@@ -114,12 +115,7 @@ fn try_publish(core: &SharedCore, request: PublishRequest) -> Option<PublishRequ
     if request.reply.is_closed() {
         return None;
     }
-    let mut message = Unsent::new(Bytes::new(), request.payload.clone());
-    if let PublishLane::Reliable { key, attributes } = &request.lane {
-        message.key = key.clone();
-        message.attributes = attributes.clone();
-    }
-    match core.publish(&request.channel, message) {
+    match submit(core, &request) {
         Err(Rejection::Busy) if request.when_busy == WhenBusy::Wait => return Some(request),
         result => {
             let _ = request.reply.send(result.map_err(Into::into));
@@ -128,28 +124,22 @@ fn try_publish(core: &SharedCore, request: PublishRequest) -> Option<PublishRequ
     None
 }
 
-/// Publishes a local or volatile message, which is never blocked by backpressure.
-fn publish_best_effort(
-    core: &mut Node,
-    now: Time,
-    info: &MeshInfo,
-    datagram_limit: usize,
-    request: &PublishRequest,
-) -> Result<Accepted, PublishError> {
+fn submit(core: &SharedCore, request: &PublishRequest) -> Result<Accepted, Rejection> {
     let channel = &request.channel;
     let payload = request.payload.clone();
     let published = match &request.lane {
         PublishLane::Reliable { key, attributes } => {
-            let message = Unsent::new(key.clone(), payload).with_attributes(attributes.clone());
-            core.enqueue_message(now, channel, message)?
+            return core
+                .publish(channel, Unsent::new(key.clone(), payload).with_attributes(attributes.clone()));
         }
-        PublishLane::Local { hops } => core.publish_local(now, channel, payload, *hops)?,
+        PublishLane::Local { hops } => {
+            core.with(|core, now| core.publish_local(now, channel, payload, *hops))
+        }
         PublishLane::Volatile { key, lifetime } => {
-            check_datagram(info, datagram_limit, channel, key, &payload)?;
-            core.publish_volatile(now, channel, key.clone(), payload, *lifetime)?
+            core.with(|core, now| core.publish_volatile(now, channel, key.clone(), payload, *lifetime))
         }
     };
-    Ok(Accepted::untracked(published))
+    published.map(Accepted::untracked)
 }
 
 /// Rejects a volatile message that does not fit in a datagram (docs/protocol.md section 4).

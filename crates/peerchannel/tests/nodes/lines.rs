@@ -163,7 +163,10 @@ async fn slow_member_paces_a_publisher_only_if_it_reads_the_channel() {
 
 #[tokio::test(start_paused = true)]
 async fn publisher_names_the_reader_that_it_waits_for() {
-    let homes = Homes::new(3, 0.0).await;
+    let mut config = Config::default();
+    config.mesh.publish_window_bytes = 1 << 20;
+    config.subscription_bytes = 1 << 18;
+    let homes = Homes::with_config(3, 0.0, &config).await;
     let mut reader = homes.members[2].channel("c").subscribe().lossless();
     let stream = homes.stream(1, 2000);
     assert_eq!(homes.members[0].status().await.unwrap().awaited_member, None);
@@ -191,4 +194,86 @@ async fn swarm_survives_loss_and_the_failure_of_members() {
     homes.members[3].leave().await;
     let took = stream.await.unwrap();
     assert!(took < line_time(600) * 3, "{took:?}");
+}
+
+impl Homes {
+    /// Publishes positions of 20 bytes at 30 Hz from the last member. Returns the bytes that all members have sent.
+    async fn send_positions(&self, count: u32, is_volatile: bool) -> u64 {
+        let sent =
+            || (0..self.members.len()).map(|index| self.network.sent(address(index)).bytes).sum::<u64>();
+        let before = sent();
+        let channel = self.members.last().unwrap().channel("positions");
+        for number in 0..count {
+            let position = format!("{number:20}");
+            if is_volatile {
+                channel.publish_volatile("player", position).await.unwrap();
+            } else {
+                channel.publish(position).await.unwrap();
+            }
+            sleep(Duration::from_secs(1) / 30).await;
+        }
+        sleep(Duration::from_millis(200)).await;
+        sent() - before
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn volatile_positions_cost_less_than_twice_as_much_as_reliable_ones() {
+    for members in [8, 16] {
+        let homes = Homes::new(members, 0.0).await;
+        homes.send_positions(60, false).await;
+        let reliable = homes.send_positions(300, false).await;
+        let volatile = homes.send_positions(300, true).await;
+        assert!(volatile < 2 * reliable, "{members} members: {volatile} bytes against {reliable}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn crash_of_a_forwarder_loses_no_volatile_message() {
+    const POSITIONS: u32 = 450;
+    let homes = Homes::new(16, 0.0).await;
+    let mut readers = JoinSet::new();
+    let publisher = homes.members.last().unwrap().node_id();
+    let mut crashed = None;
+    for (index, mesh) in homes.members[..15].iter().enumerate() {
+        let is_forwarder = mesh.status().await.unwrap().neighbors.iter().any(|link| link.node == publisher);
+        if is_forwarder && crashed.is_none() {
+            crashed = Some(address(index));
+            continue;
+        }
+        let mut positions = mesh.channel("positions").subscribe();
+        readers.spawn(async move {
+            for number in 0..POSITIONS {
+                assert_eq!(next_message(&mut positions).await.payload, format!("{number:20}"));
+            }
+        });
+    }
+    let crash = async {
+        sleep(Duration::from_secs(2)).await;
+        homes.network.silence(crashed.unwrap());
+    };
+    tokio::join!(homes.send_positions(POSITIONS, true), crash);
+    readers.join_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn burst_of_hop_limited_messages_reaches_a_neighbor_completely() {
+    const MESSAGES: u32 = 400;
+    let homes = Homes::new(2, 0.0).await;
+    let mut inbox = homes.members[1].channel("c").subscribe();
+    let publish = async {
+        for number in 0..MESSAGES {
+            let mut payload = number.to_be_bytes().to_vec();
+            payload.resize(SIZE, 0);
+            within(homes.members[0].channel("c").publish_hop_limited(1, payload)).await.unwrap();
+        }
+    };
+    let receive = async {
+        for number in 0..MESSAGES {
+            assert_eq!(next_message(&mut inbox).await.payload[..4], number.to_be_bytes());
+        }
+    };
+    tokio::join!(publish, receive);
 }

@@ -1647,7 +1647,7 @@ impl ExpulsionsKind {
 pub struct Extension {
     #[prost(
         oneof = "extension::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+        tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
     )]
     pub kind: ::core::option::Option<extension::Kind>,
 }
@@ -1699,6 +1699,11 @@ pub mod extension {
         Want(super::StreamRange),
         #[prost(message, tag = "19")]
         Awaited(super::Awaited),
+        /// Asks the receiver to send no `Volatile` of this stream for 5 s.
+        #[prost(message, tag = "20")]
+        Mute(super::Stream),
+        #[prost(message, tag = "21")]
+        Unmute(super::Unmute),
     }
 }
 /// Offers swarmed batches, which the receiver may pull. For their origin, it acknowledges them.
@@ -1708,6 +1713,9 @@ pub struct Have {
     #[prost(message, repeated, tag = "1")]
     pub batches: ::prost::alloc::vec::Vec<StreamRange>,
 }
+/// Ends all of the sender's mutes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Unmute {}
 /// Names the member that an open `RollCall` of the receiver waits for, for diagnostics.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Awaited {

@@ -189,7 +189,9 @@ impl Node {
 
     /// Sends a message to the nodes at most `hops` links away. With 0, it reaches only this node.
     ///
-    /// The message is delivered at most once and does not consume a reliable sequence number.
+    /// The message is delivered at most once and does not consume a reliable sequence number. While it would overflow
+    /// a neighbor's send queue, it is rejected with [`PublishError::Busy`], and
+    /// [`Event::PublishReady`](crate::Event::PublishReady) follows.
     ///
     /// # Errors
     /// Returns [`PublishError`] if the message is rejected. No state changes.

@@ -15,6 +15,7 @@ mod introductions;
 mod large;
 mod links;
 mod many_streams;
+mod muting;
 mod neighbors;
 mod partitions;
 mod probes;

@@ -221,7 +221,7 @@ impl Channel {
     /// 0 hops, the message reaches only this node, and only if echo is on.
     ///
     /// Delivery is best effort: the message is not ordered with reliable messages, and is not retransmitted
-    /// if it is lost. The payload may have at most 32 KiB.
+    /// if it is lost. The payload may have at most 32 KiB. The call waits while a neighbor's send queue is filling up.
     ///
     /// Cancel safe: if the future is dropped, the message was either sent or is not sent at all.
     ///

@@ -1,10 +1,11 @@
 //! A randomized test scenario on slow and unequal lines, in which publishers offer more than the lines carry, while the
 //! members that share their upload pause, leave, crash and join.
 
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use chacha20::ChaCha8Rng;
-use peerchannel::{Config, Join, Mesh};
+use peerchannel::{Channel, Config, Incoming, Join, Lane, Mesh, Subscription};
 use peerchannel_simnet::Conditions;
 use peerchannel_wire::Features;
 use rand::{RngExt, SeedableRng};
@@ -23,6 +24,9 @@ const SETTLE_MAX: Duration = Duration::from_secs(300);
 /// The bytes of one burst, which take seconds on these lines.
 const BURST_BYTES: usize = 400_000;
 
+/// The channel of the best-effort messages.
+const POSITIONS: &str = "positions";
+
 pub(crate) async fn run(seed: u64) -> Verdict {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let loss = if rng.random_bool(0.25) { 0.01 } else { 0.0 };
@@ -35,12 +39,13 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         host: hosts.next().unwrap(),
         rng: ChaCha8Rng::seed_from_u64(rng.random()),
     };
-    let mut tasks = JoinSet::new();
     // Two members have no faults, so that there is always a custodian.
+    let mut custodians = JoinSet::new();
     for _ in 0..2 {
-        tasks.spawn(actor(&mut rng).steady_member());
+        custodians.spawn(actor(&mut rng).steady_member());
     }
     // Above ten members, the mesh is not fully connected.
+    let mut tasks = JoinSet::new();
     for _ in 0..if seed % 4 == 3 { 11 } else { rng.random_range(1..=4) } {
         tasks.spawn(actor(&mut rng).unsteady_member());
     }
@@ -62,7 +67,37 @@ pub(crate) async fn run(seed: u64) -> Verdict {
             .violations
             .push(format!("{} messages are lost, although their publishers retain them", verdict.gaps));
     }
+    for (_mesh, positions) in custodians.join_all().await {
+        verdict.violations.extend(check_positions(positions).await.err());
+    }
     verdict
+}
+
+/// Checks that best-effort messages have arrived, none twice, and no volatile one after a later one.
+async fn check_positions(mut positions: Subscription) -> Result<(), String> {
+    let mut seen = HashSet::new();
+    let mut latest = HashMap::new();
+    while let Ok(Some(Incoming::Message(message))) = timeout(ms(1), positions.next()).await {
+        let is_volatile = message.lane == Lane::Volatile;
+        let number = message.payload[0];
+        if !seen.insert((message.from, is_volatile, number)) {
+            return Err(format!("position {number} is delivered twice"));
+        }
+        if is_volatile && latest.insert(message.from, number) > Some(number) {
+            return Err(format!("position {number} is delivered after a later one"));
+        }
+    }
+    if latest.is_empty() { Err("no volatile message is delivered".to_owned()) } else { Ok(()) }
+}
+
+/// Publishes each position as a volatile and as a hop-limited message, for the five seconds in which faults begin.
+async fn publish_positions(channel: Channel) {
+    for number in 0..20 {
+        // Both fail once the publisher has left.
+        let _ = channel.publish_volatile("key", vec![number]).await;
+        let _ = channel.publish_hop_limited(1, vec![number]).await;
+        sleep(ms(250)).await;
+    }
 }
 
 struct Actor {
@@ -74,10 +109,11 @@ struct Actor {
 
 /// Each role returns its node if that is still a member.
 impl Actor {
-    async fn steady_member(mut self) -> Option<Mesh> {
+    async fn steady_member(mut self) -> (Mesh, Subscription) {
         let mesh = self.on_line().config(Config::default()).await.unwrap();
         self.oracle.subscribe(self.host, &mesh);
-        Some(mesh)
+        let positions = mesh.channel(POSITIONS).subscribe();
+        (mesh, positions)
     }
 
     async fn unsteady_member(mut self) -> Option<Mesh> {
@@ -127,6 +163,7 @@ impl Actor {
     async fn publisher(mut self) -> Option<Mesh> {
         let mesh = self.on_line().await.unwrap();
         sleep(STARTS_AT).await;
+        tokio::spawn(publish_positions(mesh.channel(POSITIONS)));
         let mut publishes = Vec::new();
         for _ in 0..3 {
             self.wait(4000).await;

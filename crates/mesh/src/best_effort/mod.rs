@@ -1,13 +1,15 @@
 //! Sending and forwarding of best-effort messages, which are not part of a reliable stream. There are two
 //! kinds: hop-limited and volatile.
 //!
-//! Both kinds are flooded over all links with duplicate suppression, and are never stored or repaired. A hop
-//! count (as in WCF Peer Channel) or a lifetime limits how far they travel. This module owns the caches of
-//! recently seen messages and of the latest volatile value per key.
+//! Both kinds are flooded with duplicate suppression, and are never stored or repaired. A hop count (as in WCF Peer
+//! Channel) or a lifetime limits how far they travel, and `muting` prunes the flood of frequent volatile messages.
+//! This module owns the caches of recently seen messages and of the latest volatile value per key.
 //!
 //! # Invariants
 //! - A message is delivered at most once while it is in the cache, and both caches are bounded.
 //! - A volatile value is never delivered after a newer value of the same key.
+
+mod muting;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,17 +18,21 @@ use peerchannel_wire::{
     Aside, AsideKind, ChannelName, DataFrame, Epoch, Local, NodeId, Sequence, StreamId, Volatile,
 };
 
+use self::muting::{Mutes, Sources};
 use crate::context::{Context, Job};
 use crate::input::{JobId, LinkId};
 use crate::links::{Level, Links};
 use crate::membership::{Certification, Membership};
 use crate::output::{Delivery, DeliveryLane, Output};
 use crate::policy::{FilterView, Origination, Policy};
+use crate::time::Time;
 
 /// The best-effort messages that this node has seen.
 #[derive(Debug, Default)]
 pub(crate) struct BestEffort {
     seen: SeenMessages,
+    sources: Sources,
+    mutes: Mutes,
     events: VecDeque<BestEffortEvent>,
 }
 
@@ -182,12 +188,13 @@ impl BestEffort {
     }
 
     fn forward_local(&mut self, cx: &mut Context, links: &Links, local: &Local, except: Option<LinkId>) {
+        // The publisher waits while a queue is high, so the messages that it accepted before that still fit.
+        let limit = if except.is_none() { Level::Full } else { Level::High };
         for id in links.flooding_ids() {
-            let low = links.get(id).is_some_and(|link| link.level == Level::Low);
             if Some(id) == except || !links.follows(id, &local.message.content().stream) {
                 continue;
             }
-            if low {
+            if links.get(id).is_some_and(|link| link.level < limit) {
                 cx.stats.forwarded += u64::from(except.is_some());
                 cx.push_output(Output::Data { link: id, frame: DataFrame::Local(local.clone()) });
             } else {
@@ -202,19 +209,20 @@ impl BestEffort {
         &mut self,
         cx: &mut Context,
         links: &Links,
+        now: Time,
         message: Aside,
         remaining_ms: u32,
     ) {
         self.seen.note(seen_key(&message), u32::MAX);
-        self.forward_volatile(cx, links, &Volatile { remaining_ms, hops: 0, message }, None);
+        self.forward_volatile(cx, links, now, &Volatile { remaining_ms, hops: 0, message }, None);
     }
 
-    pub(crate) fn on_volatile(&mut self, env: &mut Env<'_>, from: LinkId, volatile: Volatile) {
-        let origin = volatile.message.content().stream.origin;
-        let own = origin == env.cx.me.node;
+    pub(crate) fn on_volatile(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, volatile: Volatile) {
+        let stream = &volatile.message.content().stream;
+        let own = stream.origin == env.cx.me.node;
         if own || self.seen.classify(&seen_key(&volatile.message), 0) != Novelty::New {
             env.cx.stats.duplicates += 1;
-            return;
+            return self.sources.on_copy(env.cx, env.links, now, from, stream);
         }
         if self.lacks_certificate(env, from, &volatile.message.content().stream) {
             return;
@@ -227,13 +235,14 @@ impl BestEffort {
         {
             env.cx.push_output(Output::Verify { job, signer, transcript, signature });
         } else if !env.cx.config.origin_auth {
-            self.on_volatile_verified(env, from, volatile, true);
+            self.on_volatile_verified(env, now, from, volatile, true);
         }
     }
 
     pub(crate) fn on_volatile_verified(
         &mut self,
         env: &mut Env<'_>,
+        now: Time,
         from: LinkId,
         volatile: Volatile,
         valid: bool,
@@ -242,12 +251,13 @@ impl BestEffort {
             return self.on_bad_signature(env.cx, from);
         }
         let key = seen_key(&volatile.message);
+        let content = volatile.message.content();
         if self.seen.classify(&key, 0) != Novelty::New {
             env.cx.stats.duplicates += 1;
-            return;
+            return self.sources.on_copy(env.cx, env.links, now, from, &content.stream);
         }
         self.seen.note(key, 0);
-        let content = volatile.message.content();
+        self.sources.on_new(env.cx, env.links, now, from, &content.stream);
         if !content.key.is_empty() {
             let key = (content.stream.origin, content.stream.channel.clone(), content.key.clone());
             if !self.seen.is_latest(key, (content.stream.epoch, content.number)) {
@@ -266,6 +276,7 @@ impl BestEffort {
             self.forward_volatile(
                 env.cx,
                 env.links,
+                now,
                 &Volatile { remaining_ms, hops, message: volatile.message },
                 Some(from),
             );
@@ -276,15 +287,32 @@ impl BestEffort {
         &mut self,
         cx: &mut Context,
         links: &Links,
+        now: Time,
         volatile: &Volatile,
         except: Option<LinkId>,
     ) {
-        for id in links.flooding_ids() {
-            if Some(id) != except && links.follows(id, &volatile.message.content().stream) {
+        let stream = &volatile.message.content().stream;
+        for link in links.flooding().filter(|link| Some(link.id) != except && link.peer != stream.origin) {
+            if link.follows(stream) && !self.mutes.contains(now, link.id, stream) {
                 cx.stats.forwarded += u64::from(except.is_some());
-                cx.push_output(Output::Data { link: id, frame: DataFrame::Volatile(volatile.clone()) });
+                cx.push_output(Output::Data { link: link.id, frame: DataFrame::Volatile(volatile.clone()) });
             }
         }
+    }
+
+    pub(crate) fn on_mute(&mut self, links: &Links, now: Time, from: LinkId, stream: StreamId) {
+        if let Some(link) = links.get(from) {
+            self.mutes.add(now, link, stream);
+        }
+    }
+
+    pub(crate) fn on_unmute(&mut self, from: LinkId) {
+        self.mutes.clear(from);
+    }
+
+    pub(crate) fn on_neighbor_down(&mut self, cx: &mut Context, links: &Links, id: LinkId) {
+        self.mutes.clear(id);
+        self.sources.on_neighbor_down(cx, links, id);
     }
 
     // ---- both --------------------------------------------------------------

@@ -1,0 +1,137 @@
+//! Muting of the links that deliver only duplicates of a frequent stream of volatile messages.
+//!
+//! A node keeps the publisher's own link, or else the first two links that deliver, and asks its other neighbors to
+//! pause the stream. With two sources for every node, a crash interrupts nobody. A mute expires, so a source that has
+//! fallen silent is replaced (docs/protocol.md section 4.10).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use peerchannel_wire::{Extension, Features, StreamId};
+
+use crate::context::Context;
+use crate::input::LinkId;
+use crate::links::{Link, Links, PerLink};
+use crate::time::Time;
+
+/// Time for which a mute holds, and after which a node chooses its sources again.
+const MUTE_TIME: Duration = Duration::from_secs(5);
+
+/// Longest interval between the messages of a frequent stream. For a rarer one, mutes would cost what they save.
+const FREQUENT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The number of sources of a node that is not the publisher's neighbor.
+const SOURCES: usize = 2;
+
+/// Maximum number of streams in each table. Further streams are sent on all links.
+const STREAMS_MAX: usize = 1024;
+
+/// The streams that neighbors have asked this node not to send, with the end of each mute.
+#[derive(Debug, Default)]
+pub(super) struct Mutes(PerLink<BTreeMap<StreamId, Time>>);
+
+impl Mutes {
+    pub(super) fn add(&mut self, now: Time, link: &Link, stream: StreamId) {
+        let streams = self.0.of_mut(link);
+        if streams.len() >= STREAMS_MAX {
+            streams.retain(|_, until| now < *until);
+        }
+        if streams.len() < STREAMS_MAX {
+            streams.insert(stream, now + MUTE_TIME);
+        }
+    }
+
+    pub(super) fn contains(&self, now: Time, link: LinkId, stream: &StreamId) -> bool {
+        self.0.by_id(link).get(stream).is_some_and(|until| now < *until)
+    }
+
+    pub(super) fn clear(&mut self, link: LinkId) {
+        self.0.remove(link);
+    }
+}
+
+/// The links on which this node wants each stream.
+#[derive(Debug, Default)]
+pub(super) struct Sources(BTreeMap<StreamId, Choice>);
+
+#[derive(Debug, Default)]
+struct Choice {
+    last_message: Time,
+    /// The end of the choice. Until a second message shows that the stream is frequent, it is in the past.
+    until: Time,
+    kept: Vec<LinkId>,
+    muted: Vec<LinkId>,
+}
+
+impl Sources {
+    /// Handles the first copy of a message, which has been verified.
+    pub(super) fn on_new(
+        &mut self,
+        cx: &mut Context,
+        links: &Links,
+        now: Time,
+        from: LinkId,
+        stream: &StreamId,
+    ) {
+        let Some(choice) = self.0.get_mut(stream) else { return self.track(now, stream) };
+        // Only a new message begins a choice. The first source therefore does not depend on this node.
+        if now >= choice.until && now.since(choice.last_message) <= FREQUENT_INTERVAL {
+            *choice = Choice { until: now + MUTE_TIME, ..Choice::default() };
+        }
+        choice.last_message = now;
+        self.on_copy(cx, links, now, from, stream);
+    }
+
+    fn track(&mut self, now: Time, stream: &StreamId) {
+        if self.0.len() >= STREAMS_MAX {
+            self.0.retain(|_, choice| now.since(choice.last_message) < 2 * MUTE_TIME);
+        }
+        if self.0.len() < STREAMS_MAX {
+            self.0.insert(stream.clone(), Choice { last_message: now, ..Choice::default() });
+        }
+    }
+
+    /// Keeps or mutes the link on which a copy of a message has arrived.
+    pub(super) fn on_copy(
+        &mut self,
+        cx: &mut Context,
+        links: &Links,
+        now: Time,
+        from: LinkId,
+        stream: &StreamId,
+    ) {
+        let Some(choice) = self.0.get_mut(stream).filter(|choice| now < choice.until) else { return };
+        if choice.kept.contains(&from)
+            || choice.muted.contains(&from)
+            || !links.supports(from, Features::SWARM)
+        {
+            return;
+        }
+        let is_publisher = |id: &LinkId| links.get(*id).is_some_and(|link| link.peer == stream.origin);
+        let redundant = if choice.kept.iter().any(is_publisher) {
+            vec![from]
+        } else if is_publisher(&from) {
+            std::mem::replace(&mut choice.kept, vec![from])
+        } else if choice.kept.len() < SOURCES {
+            return choice.kept.push(from);
+        } else {
+            vec![from]
+        };
+        for link in redundant {
+            choice.muted.push(link);
+            links.send_extension(cx, link, &Extension::Mute(stream.clone()));
+        }
+    }
+
+    /// Ends all mutes if the neighbor that is lost was a source.
+    pub(super) fn on_neighbor_down(&mut self, cx: &mut Context, links: &Links, lost: LinkId) {
+        if !self.0.values().any(|choice| choice.kept.contains(&lost)) {
+            return;
+        }
+        self.0.clear();
+        for link in links.flooding().filter(|link| link.id != lost && link.features.contains(Features::SWARM))
+        {
+            links.send_extension(cx, link.id, &Extension::Unmute);
+        }
+    }
+}
