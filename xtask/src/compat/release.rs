@@ -85,7 +85,12 @@ impl Release {
             fs::create_dir_all(&self.cache).map_err(at(&self.cache))?;
             let partial = tempfile::tempdir_in(&self.cache).map_err(at(&self.cache))?;
             fill(partial.path())?;
-            fs::rename(&partial, &entry).map_err(at(&entry))?;
+            // Another run may have created the entry meanwhile.
+            if let Err(error) = fs::rename(&partial, &entry)
+                && !entry.exists()
+            {
+                return Err(at(&entry)(error));
+            }
         }
         Ok(entry)
     }

@@ -218,11 +218,11 @@ impl BestEffort {
     }
 
     pub(crate) fn on_volatile(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, volatile: Volatile) {
-        let stream = &volatile.message.content().stream;
-        let own = stream.origin == env.cx.me.node;
+        let origin = volatile.message.content().stream.origin;
+        let own = origin == env.cx.me.node;
         if own || self.seen.classify(&seen_key(&volatile.message), 0) != Novelty::New {
             env.cx.stats.duplicates += 1;
-            return self.sources.on_copy(env.cx, env.links, now, from, stream);
+            return self.sources.on_copy(env.cx, env.links, now, from, &volatile);
         }
         if self.lacks_certificate(env, from, &volatile.message.content().stream) {
             return;
@@ -254,10 +254,10 @@ impl BestEffort {
         let content = volatile.message.content();
         if self.seen.classify(&key, 0) != Novelty::New {
             env.cx.stats.duplicates += 1;
-            return self.sources.on_copy(env.cx, env.links, now, from, &content.stream);
+            return self.sources.on_copy(env.cx, env.links, now, from, &volatile);
         }
         self.seen.note(key, 0);
-        self.sources.on_new(env.cx, env.links, now, from, &content.stream);
+        self.sources.on_new(env.cx, env.links, now, from, &volatile);
         if !content.key.is_empty() {
             let key = (content.stream.origin, content.stream.channel.clone(), content.key.clone());
             if !self.seen.is_latest(key, (content.stream.epoch, content.number)) {

@@ -1,13 +1,12 @@
 //! Muting of the links that deliver only duplicates of a frequent stream of volatile messages.
 //!
-//! A node keeps the publisher's own link, or else the first two links that deliver, and asks its other neighbors to
-//! pause the stream. With two sources for every node, a crash interrupts nobody. A mute expires, so a source that has
-//! fallen silent is replaced (docs/protocol.md section 4.10).
+//! A node keeps the publisher's own link, or else the first link that delivers and a backup, and asks its other neighbors
+//! to pause the stream. A mute expires, so sources that have fallen silent are replaced (docs/protocol.md section 4.10).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use peerchannel_wire::{Extension, Features, StreamId};
+use peerchannel_wire::{Extension, Features, StreamId, Volatile};
 
 use crate::context::Context;
 use crate::input::LinkId;
@@ -19,9 +18,6 @@ const MUTE_TIME: Duration = Duration::from_secs(5);
 
 /// Longest interval between the messages of a frequent stream. For a rarer one, mutes would cost what they save.
 const FREQUENT_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The number of sources of a node that is not the publisher's neighbor.
-const SOURCES: usize = 2;
 
 /// Maximum number of streams in each table. Further streams are sent on all links.
 const STREAMS_MAX: usize = 1024;
@@ -59,7 +55,9 @@ struct Choice {
     last_message: Time,
     /// The end of the choice. Until a second message shows that the stream is frequent, it is in the past.
     until: Time,
-    kept: Vec<LinkId>,
+    first: Option<LinkId>,
+    /// The other link whose copies have made the fewest hops, with that number. It is the least likely to depend on `first`.
+    backup: Option<(LinkId, u32)>,
     muted: Vec<LinkId>,
 }
 
@@ -71,15 +69,16 @@ impl Sources {
         links: &Links,
         now: Time,
         from: LinkId,
-        stream: &StreamId,
+        copy: &Volatile,
     ) {
+        let stream = &copy.message.content().stream;
         let Some(choice) = self.0.get_mut(stream) else { return self.track(now, stream) };
         // Only a new message begins a choice. The first source therefore does not depend on this node.
         if now >= choice.until && now.since(choice.last_message) <= FREQUENT_INTERVAL {
             *choice = Choice { until: now + MUTE_TIME, ..Choice::default() };
         }
         choice.last_message = now;
-        self.on_copy(cx, links, now, from, stream);
+        self.on_copy(cx, links, now, from, copy);
     }
 
     fn track(&mut self, now: Time, stream: &StreamId) {
@@ -98,26 +97,18 @@ impl Sources {
         links: &Links,
         now: Time,
         from: LinkId,
-        stream: &StreamId,
+        copy: &Volatile,
     ) {
+        let stream = &copy.message.content().stream;
         let Some(choice) = self.0.get_mut(stream).filter(|choice| now < choice.until) else { return };
-        if choice.kept.contains(&from)
-            || choice.muted.contains(&from)
-            || !links.supports(from, Features::SWARM)
-        {
+        let can_mute = links
+            .get(from)
+            .is_some_and(|link| link.carries_floods() && link.features.contains(Features::SWARM));
+        if !can_mute || choice.muted.contains(&from) || choice.sources().any(|source| source == from) {
             return;
         }
-        let is_publisher = |id: &LinkId| links.get(*id).is_some_and(|link| link.peer == stream.origin);
-        let redundant = if choice.kept.iter().any(is_publisher) {
-            vec![from]
-        } else if is_publisher(&from) {
-            std::mem::replace(&mut choice.kept, vec![from])
-        } else if choice.kept.len() < SOURCES {
-            return choice.kept.push(from);
-        } else {
-            vec![from]
-        };
-        for link in redundant {
+        let publisher = links.up_to(stream.origin).map(|link| link.id);
+        for link in choice.consider(from, copy.hops, publisher) {
             choice.muted.push(link);
             links.send_extension(cx, link, &Extension::Mute(stream.clone()));
         }
@@ -125,7 +116,7 @@ impl Sources {
 
     /// Ends all mutes if the neighbor that is lost was a source.
     pub(super) fn on_neighbor_down(&mut self, cx: &mut Context, links: &Links, lost: LinkId) {
-        if !self.0.values().any(|choice| choice.kept.contains(&lost)) {
+        if !self.0.values().flat_map(Choice::sources).any(|source| source == lost) {
             return;
         }
         self.0.clear();
@@ -133,5 +124,25 @@ impl Sources {
         {
             links.send_extension(cx, link.id, &Extension::Unmute);
         }
+    }
+}
+
+impl Choice {
+    fn sources(&self) -> impl Iterator<Item = LinkId> {
+        self.first.into_iter().chain(self.backup.map(|(link, _)| link))
+    }
+
+    /// Considers a further link as a source. Returns the links that are redundant.
+    fn consider(&mut self, link: LinkId, hops: u32, publisher: Option<LinkId>) -> Vec<LinkId> {
+        if self.first.is_none() || Some(link) == publisher {
+            let replaced = self.sources().collect();
+            self.first = Some(link);
+            self.backup = None;
+            return replaced;
+        }
+        if self.first == publisher || self.backup.is_some_and(|(_, fewest)| fewest <= hops) {
+            return vec![link];
+        }
+        self.backup.replace((link, hops)).map(|(replaced, _)| replaced).into_iter().collect()
     }
 }

@@ -20,8 +20,6 @@ use super::{Env, Publisher};
 use crate::broadcast::is_sent_in_chunks;
 use crate::context::{Context, Leaving, Timer};
 use crate::links::Link;
-use crate::output::Event;
-use crate::publish_error::PublishError;
 use crate::time::Time;
 
 /// Maximum bytes of this node's messages that the core emits before the driver takes its outputs.
@@ -38,7 +36,7 @@ const HIGH_QUEUE_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// Interval at which channels blocked by the send budget are retried, unless the driver calls `send_waiting`
 /// sooner.
-const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Limits how many bytes of this node's messages go to the driver at once. Channels that exceed the limit
 /// wait in a queue.
@@ -46,8 +44,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) struct SendBudget {
     interactive: LaneBudget,
     bulk: LaneBudget,
-    /// The cost of a hop-limited message that was rejected, until `Event::PublishReady` is emitted for it.
-    rejected_local: Option<Cost>,
 }
 
 #[derive(Debug, Default)]
@@ -101,11 +97,6 @@ impl SendBudget {
         }
     }
 
-    pub(super) fn note_local_sent(&mut self, cost: Cost) {
-        self.note_signed(Some(cost));
-        self.of_mut(cost.lane).emitted += cost.bytes;
-    }
-
     const fn of(&self, lane: DataLane) -> &LaneBudget {
         match lane {
             DataLane::Interactive => &self.interactive,
@@ -133,7 +124,7 @@ impl Publisher {
                 let Some(channel) = self.publishing.budget.of(lane).waiting.front().cloned() else { break };
                 // A channel's priority may have changed since it was queued.
                 let cost = self.next_cost(&channel).filter(|cost| cost.lane == lane);
-                if cost.is_some_and(|cost| self.must_wait(env, now, cost, HIGH_QUEUE_WAIT_MAX)) {
+                if cost.is_some_and(|cost| self.must_wait(env, now, cost)) {
                     env.cx.timers.set_by(Timer::SendQueued, now + RETRY_INTERVAL);
                     break;
                 }
@@ -150,38 +141,14 @@ impl Publisher {
                 }
             }
         }
-        if let Some(cost) = self.publishing.budget.rejected_local.take()
-            && self.check_local_budget(env, now, cost).is_ok()
-        {
-            env.cx.emit(Event::PublishReady);
-        }
-    }
-
-    /// Checks that a hop-limited message fits into the queues of the neighbors that keep up. If not,
-    /// [`Event::PublishReady`] follows later.
-    ///
-    /// Such a message cannot be pulled, so its publisher waits for a high queue until the neighbor counts as slow.
-    pub(super) fn check_local_budget(
-        &mut self,
-        env: &mut Env<'_>,
-        now: Time,
-        cost: Cost,
-    ) -> Result<(), PublishError> {
-        if !self.must_wait(env, now, cost, env.cx.config.slow_after) {
-            return Ok(());
-        }
-        self.publishing.budget.rejected_local = Some(cost);
-        env.cx.timers.set_by(Timer::SendQueued, now + RETRY_INTERVAL);
-        Err(PublishError::Busy)
+        self.wake_local(env, now);
     }
 
     /// Queues a channel and returns `true` if its next batch cannot be sent yet. A batch must wait if the
     /// send budget is used up, a link queue is too full, or other channels are already queued.
     pub(super) fn queue_if_blocked(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) -> bool {
         let Some(cost) = self.next_cost(channel) else { return false };
-        if self.publishing.budget.of(cost.lane).waiting.is_empty()
-            && !self.must_wait(env, now, cost, HIGH_QUEUE_WAIT_MAX)
-        {
+        if self.publishing.budget.of(cost.lane).waiting.is_empty() && !self.must_wait(env, now, cost) {
             return false;
         }
         self.queue_channel(env.cx, now, cost.lane, channel);
@@ -216,12 +183,11 @@ impl Publisher {
         Some(Cost { lane, bytes: outgoing.gathered_bytes().min(BATCH_BYTES_MAX) })
     }
 
-    /// Returns whether the budget is used up, or a neighbor's queue has been high for less than `patience`.
-    fn must_wait(&self, env: &Env<'_>, now: Time, Cost { lane, bytes }: Cost, patience: Duration) -> bool {
+    fn must_wait(&self, env: &Env<'_>, now: Time, Cost { lane, bytes }: Cost) -> bool {
         let budget = self.publishing.budget.of(lane);
         let became_high = |link: &Link| {
             let waited_for = self.peers.of(link).is_waited_for(link) && env.cx.leaving == Leaving::No;
-            waited_for && link.high_since(lane).is_some_and(|since| now.since(since) < patience)
+            waited_for && link.high_since(lane).is_some_and(|since| now.since(since) < HIGH_QUEUE_WAIT_MAX)
         };
         let on_way = budget.emitted + budget.signing;
         (on_way > 0 && on_way + bytes > BUDGET_MAX) || env.links.flooding().any(became_high)
@@ -231,5 +197,6 @@ impl Publisher {
     pub(crate) const fn on_outputs_taken(&mut self) {
         self.publishing.budget.interactive.emitted = 0;
         self.publishing.budget.bulk.emitted = 0;
+        self.publishing.local_budget.on_outputs_taken();
     }
 }

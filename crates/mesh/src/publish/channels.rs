@@ -16,6 +16,7 @@ use peerchannel_wire::{ChannelName, Sequence};
 use super::active_publishers::ActivePublishers;
 use super::budget::SendBudget;
 use super::congestion::PushWindow;
+use super::hop_limited::LocalBudget;
 use super::outgoing::Outgoing;
 use super::window::{Priority, RejectedSizes};
 use super::{Env, Publisher};
@@ -67,6 +68,7 @@ pub(crate) struct Publishing {
     pub(super) wants_channel: bool,
     pub(super) active_publishers: ActivePublishers,
     pub(super) budget: SendBudget,
+    pub(super) local_budget: LocalBudget,
     pub(super) push_window: PushWindow,
 }
 

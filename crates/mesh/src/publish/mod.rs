@@ -18,6 +18,7 @@ mod channels;
 mod congestion;
 mod custody;
 mod hold;
+mod hop_limited;
 mod legacy;
 mod outgoing;
 mod receipts;

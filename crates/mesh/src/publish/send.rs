@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_wire::limits::{HOPS_MAX, INTERACTIVE_BODY_MAX, KEY_MAX};
 use peerchannel_wire::{
-    Aside, AsideContent, AsideKind, Batch, ChannelName, DataLane, LoggedBatch, Predecessor, Sequence,
-    Signature, UnsignedAside,
+    Aside, AsideContent, AsideKind, Batch, ChannelName, LoggedBatch, Predecessor, Sequence, Signature,
+    UnsignedAside,
 };
 
 use super::acks::commits_alone;
@@ -146,10 +146,6 @@ impl Publisher {
         }
         check_publish(env.cx, payload.len(), INTERACTIVE_BODY_MAX.min(env.cx.config.max_message))?;
         self.publishing.check_room(&env.cx.config, channel)?;
-        let cost = Cost::of_signing(DataLane::Interactive, payload.len());
-        if hops > 0 {
-            self.check_local_budget(env, now, cost)?;
-        }
         let verdict = self.filter_local(env, channel, &Bytes::new(), &payload);
         let (content, sequence) =
             self.best_effort_content(env, now, AsideKind::Local, channel, Bytes::new(), payload);
@@ -157,8 +153,8 @@ impl Publisher {
         echo_best_effort(env.cx, verdict, &content, lane);
         let stream = content.stream.clone();
         if verdict.propagates() && hops > 0 {
+            self.publishing.local_budget.note_accepted(content.payload.len());
             let message = UnsignedAside::new(AsideKind::Local, content);
-            self.publishing.budget.note_signing(Some(cost));
             if env.cx.config.origin_auth {
                 let transcript = message.transcript(&env.cx.me.mesh);
                 let job = env.cx.jobs.add(Job::SignLocal { message, hops });
@@ -172,8 +168,7 @@ impl Publisher {
 
     /// Sends a hop-limited message of this node that has been signed.
     pub(crate) fn send_local(&mut self, env: &mut Env<'_>, message: Aside, hops: u32) {
-        let cost = Cost::of_signing(DataLane::Interactive, message.content().payload.len());
-        self.publishing.budget.note_local_sent(cost);
+        self.publishing.local_budget.note_sent(message.content().payload.len());
         env.best_effort.send_local(env.cx, env.links, message, hops);
     }
 

@@ -132,9 +132,12 @@ fn submit(core: &SharedCore, request: &PublishRequest) -> Result<Accepted, Rejec
             return core
                 .publish(channel, Unsent::new(key.clone(), payload).with_attributes(attributes.clone()));
         }
-        PublishLane::Local { hops } => {
-            core.with(|core, now| core.publish_local(now, channel, payload, *hops))
-        }
+        PublishLane::Local { hops } => core.with(|core, now| {
+            if *hops > 0 && !core.poll_local_capacity(now, channel) {
+                return Err(Rejection::Busy);
+            }
+            core.publish_local(now, channel, payload, *hops)
+        }),
         PublishLane::Volatile { key, lifetime } => {
             core.with(|core, now| core.publish_volatile(now, channel, key.clone(), payload, *lifetime))
         }

@@ -197,35 +197,28 @@ async fn swarm_survives_loss_and_the_failure_of_members() {
 }
 
 impl Homes {
-    /// Publishes positions of 20 bytes at 30 Hz from the last member. Returns the bytes that all members have sent.
-    async fn send_positions(&self, count: u32, is_volatile: bool) -> u64 {
-        let sent =
-            || (0..self.members.len()).map(|index| self.network.sent(address(index)).bytes).sum::<u64>();
-        let before = sent();
+    /// Publishes volatile positions of 20 bytes at 30 Hz from the last member.
+    async fn send_positions(&self, count: u32) {
         let channel = self.members.last().unwrap().channel("positions");
         for number in 0..count {
-            let position = format!("{number:20}");
-            if is_volatile {
-                channel.publish_volatile("player", position).await.unwrap();
-            } else {
-                channel.publish(position).await.unwrap();
-            }
+            channel.publish_volatile("player", format!("{number:20}")).await.unwrap();
             sleep(Duration::from_secs(1) / 30).await;
         }
         sleep(Duration::from_millis(200)).await;
-        sent() - before
     }
 }
 
+/// A flood would cause about seven duplicates of each position at each member.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn volatile_positions_cost_less_than_twice_as_much_as_reliable_ones() {
-    for members in [8, 16] {
-        let homes = Homes::new(members, 0.0).await;
-        homes.send_positions(60, false).await;
-        let reliable = homes.send_positions(300, false).await;
-        let volatile = homes.send_positions(300, true).await;
-        assert!(volatile < 2 * reliable, "{members} members: {volatile} bytes against {reliable}");
+async fn frequent_volatile_messages_arrive_on_at_most_two_links() {
+    const POSITIONS: u32 = 300;
+    let homes = Homes::new(16, 0.0).await;
+    homes.send_positions(POSITIONS).await;
+    for mesh in &homes.members[..15] {
+        let stats = mesh.stats().await.unwrap().mesh;
+        assert_eq!(stats.delivered, u64::from(POSITIONS));
+        assert!(stats.duplicates < 2 * stats.delivered, "{} duplicates", stats.duplicates);
     }
 }
 
@@ -254,7 +247,7 @@ async fn crash_of_a_forwarder_loses_no_volatile_message() {
         sleep(Duration::from_secs(2)).await;
         homes.network.silence(crashed.unwrap());
     };
-    tokio::join!(homes.send_positions(POSITIONS, true), crash);
+    tokio::join!(homes.send_positions(POSITIONS), crash);
     readers.join_all().await;
 }
 

@@ -189,9 +189,8 @@ impl Node {
 
     /// Sends a message to the nodes at most `hops` links away. With 0, it reaches only this node.
     ///
-    /// The message is delivered at most once and does not consume a reliable sequence number. While it would overflow
-    /// a neighbor's send queue, it is rejected with [`PublishError::Busy`], and
-    /// [`Event::PublishReady`](crate::Event::PublishReady) follows.
+    /// The message is delivered at most once and does not consume a reliable sequence number. A neighbor whose send queue
+    /// is full does not get it, so check [`poll_local_capacity`](Self::poll_local_capacity) first.
     ///
     /// # Errors
     /// Returns [`PublishError`] if the message is rejected. No state changes.
@@ -205,6 +204,12 @@ impl Node {
         let published = self.publish.publish_local(&mut publish_env!(self), now, channel, payload, hops);
         self.dispatch(now);
         published
+    }
+
+    /// Returns whether a hop-limited message in `channel` fits into the send queues of the neighbors that keep up. If
+    /// not, [`Event::PublishReady`](crate::Event::PublishReady) follows.
+    pub fn poll_local_capacity(&mut self, now: Time, channel: &ChannelName) -> bool {
+        self.publish.poll_local_capacity(&mut publish_env!(self), now, channel)
     }
 
     /// Sends a best-effort message in datagrams. It is forwarded only while it is younger than `lifetime`.

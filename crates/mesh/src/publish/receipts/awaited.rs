@@ -60,6 +60,9 @@ impl Publisher {
         if call.upstream.is_some() && received < call.messages.last() && received <= slowest.position() {
             return None;
         }
-        slowest.awaited.or(env.links.get(slowest.link).map(|link| link.peer))
+        // The publisher reports the id in a metric's label, so it must not be made up.
+        let is_credible =
+            |member: &NodeId| call.upstream.is_some() || env.membership.members().get(*member).is_some();
+        slowest.awaited.filter(is_credible).or(env.links.get(slowest.link).map(|link| link.peer))
     }
 }

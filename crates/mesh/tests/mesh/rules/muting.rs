@@ -27,6 +27,10 @@ fn stream(publisher: u16) -> StreamId {
 
 /// Delivers a message from each of `neighbors`, in that order.
 fn arrives(stage: &mut Stage, publisher: u16, number: u64, neighbors: &[u16]) {
+    arrives_after_hops(stage, publisher, number, neighbors, 1);
+}
+
+fn arrives_after_hops(stage: &mut Stage, publisher: u16, number: u64, neighbors: &[u16], hops: u32) {
     let number = Sequence::new(number).unwrap();
     let content = AsideContent {
         stream: stream(publisher),
@@ -36,7 +40,7 @@ fn arrives(stage: &mut Stage, publisher: u16, number: u64, neighbors: &[u16]) {
         payload: "x".into(),
     };
     let message = UnsignedAside::new(AsideKind::Volatile, content).sign(None);
-    let frame = DataFrame::Volatile(Volatile { remaining_ms: 1000, hops: 1, message });
+    let frame = DataFrame::Volatile(Volatile { remaining_ms: 1000, hops, message });
     for neighbor in neighbors {
         stage.input(Input::Data { link: stage.link(*neighbor), frame: frame.clone() });
     }
@@ -62,6 +66,16 @@ fn first_two_links_are_kept_even_if_others_overtake_them() {
     arrives(&mut stage, DISTANT, 2, &[2, 3, 1, 4]);
     arrives(&mut stage, DISTANT, 3, &[4, 1, 3, 2]);
     assert_eq!(muted(&mut stage, DISTANT), [1, 4]);
+}
+
+#[test]
+fn backup_that_may_depend_on_the_first_source_is_replaced() {
+    let mut stage = member(Features::SUPPORTED);
+    arrives(&mut stage, DISTANT, 1, &[1]);
+    arrives(&mut stage, DISTANT, 2, &[1]);
+    arrives_after_hops(&mut stage, DISTANT, 2, &[2], 2);
+    arrives(&mut stage, DISTANT, 2, &[3, 4]);
+    assert_eq!(muted(&mut stage, DISTANT), [2, 4]);
 }
 
 #[test]
