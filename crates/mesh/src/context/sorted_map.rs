@@ -63,11 +63,14 @@ impl<K: Ord, V> SortedMap<K, V> {
     }
 
     pub(crate) fn get(&self, key: &K) -> Option<&V> {
-        self.values.get(self.keys.binary_search(key).ok()?)
+        // With `.ok()?`, the optimizer compares the unused index of a `None`, which valgrind reports to C programs.
+        let Ok(at) = self.keys.binary_search(key) else { return None };
+        self.values.get(at)
     }
 
     pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        self.values.get_mut(self.keys.binary_search(key).ok()?)
+        let Ok(at) = self.keys.binary_search(key) else { return None };
+        self.values.get_mut(at)
     }
 
     pub(crate) fn len(&self) -> usize {
