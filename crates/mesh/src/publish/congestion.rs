@@ -29,7 +29,7 @@ use crate::time::Time;
 const BATCH_MIN: usize = 16 << 10;
 
 /// Number of batches per second into which a swarmed channel is cut, so that their size follows the line's rate
-/// (measured: `cargo xtask bench lines`).
+/// (measured: `cargo xtask bench lines --simulated`).
 const BATCHES_PER_SECOND: u32 = 32;
 
 /// Queueing delay, beyond two round trips, from which an acknowledgement is late (a guess).

@@ -12,7 +12,7 @@ use crate::time::Time;
 const DEPTH_MAX: usize = 64;
 
 /// Time for which a batch may wait behind others on its link, in addition to two round trips (measured: `cargo
-/// xtask bench lines`).
+/// xtask bench lines --simulated`).
 const QUEUE_TIME: Duration = Duration::from_millis(200);
 
 /// The weight of one batch in [`Pipeline::delivered`], which keeps fractions of a batch.
