@@ -208,6 +208,23 @@ impl Homes {
     }
 }
 
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn volatile_positions_in_a_full_mesh_cost_less_than_twice_as_much_as_reliable_ones() {
+    const POSITIONS: u32 = 300;
+    let homes = Homes::new(8, 0.0).await;
+    let sent = || (0..8).map(|index| homes.network.sent(address(index)).bytes).sum::<u64>();
+    let before = sent();
+    homes.send_positions(POSITIONS).await;
+    let volatile = sent() - before;
+    for number in 0..POSITIONS {
+        homes.members[7].channel("positions").publish(format!("{number:20}")).await.unwrap();
+        sleep(Duration::from_secs(1) / 30).await;
+    }
+    let reliable = sent() - before - volatile;
+    assert!(volatile < 2 * reliable, "{volatile} bytes against {reliable}");
+}
+
 /// A flood would cause about seven duplicates of each position at each member.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
