@@ -99,7 +99,9 @@ async fn quiet_channel_does_not_wait_behind_a_busy_one() {
     }
     let took = stream.await.unwrap();
     assert!(took < line_time(300) * 5 / 4, "{took:?}");
-    assert_eq!(homes.members[1].stats().await.unwrap().mesh.duplicates, 0);
+    // A digest may overtake a chat message, which is then pulled (section 4.5). One repeated batch would exceed the bound.
+    let duplicates = homes.members[1].stats().await.unwrap().mesh.duplicates;
+    assert!(duplicates < 300 / 50, "{duplicates} duplicates");
 }
 
 #[tokio::test(start_paused = true)]
