@@ -81,7 +81,13 @@ async fn handshake(
         return;
     };
     let windows = endpoint.windows.grant(&endpoint.config, remote);
-    let config = quic::for_peer(&endpoint.server, &endpoint.config, incoming.remote_address(), &windows);
+    let config = quic::for_peer(
+        &endpoint.server,
+        &endpoint.config,
+        incoming.remote_address(),
+        &windows,
+        endpoint.mtus,
+    );
     let watchdog = Arc::<Watchdog>::default();
     let accepting = async { watchdog.attach(|| incoming.accept_with(config))?.await };
     let connection = match timeout(endpoint.config.handshake_timeout, accepting).await {

@@ -24,6 +24,7 @@ use crate::connection::{Connection, Setup, WeakConnection};
 use crate::datagram_socket::{CustomSocket, DatagramSocket, Released};
 use crate::dial::{Dial, Target};
 use crate::gate::{Gate, GatedRuntime, GatedSocket};
+use crate::mtu::PathMtus;
 use crate::reason::{CloseReason, ConnectionLost};
 use crate::refusals::Refusals;
 use crate::routed_socket::{RoutedSocket, in_family_of};
@@ -69,6 +70,7 @@ pub(crate) struct EndpointShared {
     pub(crate) server: quinn::ServerConfig,
     pub(crate) routes: Arc<Routes>,
     pub(crate) windows: WindowBudget,
+    pub(crate) mtus: PathMtus,
     gate: Arc<Gate>,
     ticks: Ticks,
     pub(crate) config: Arc<EndpointConfig>,
@@ -244,7 +246,8 @@ impl Endpoint {
         let (socket, probe) = open()?;
         let of_socket = |source| BindError::Socket { address: config.listen, source };
         let local_address = socket.local_addr().map_err(of_socket)?;
-        let settings = quic::endpoint_config(identity);
+        let mtus = if probe.is_some() { PathMtus::Routed } else { PathMtus::Unknown };
+        let settings = quic::endpoint_config(identity, mtus);
         let gate = Gate::new(probe);
         let (routes, injected) = Routes::new();
         let socket = Arc::new(RoutedSocket::new(socket, local_address, routes.clone(), injected));
@@ -259,6 +262,7 @@ impl Endpoint {
             server,
             routes,
             windows: WindowBudget::new(&config),
+            mtus,
             gate,
             ticks: Ticks::starting_now(config.keep_alive),
             config: Arc::new(config),
@@ -347,8 +351,9 @@ impl Endpoint {
             _ => shared.tls.with_protocols(protocols.iter().map(|name| name.to_vec()).collect()),
         };
         let windows = shared.windows.grant(&shared.config, address);
-        let (config, presented) = quic::client_config(&tls, &shared.config, expected, remote, &windows)
-            .map_err(|error| setup(error.to_string()))?;
+        let (config, presented) =
+            quic::client_config(&tls, &shared.config, expected, remote, &windows, shared.mtus)
+                .map_err(|error| setup(error.to_string()))?;
         let watchdog = Arc::<Watchdog>::default();
         let connecting = watchdog.attach(|| shared.quic.connect_with(config, remote, SERVER_NAME));
         let connecting = connecting.map_err(|error| match error {

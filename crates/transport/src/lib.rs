@@ -80,6 +80,7 @@ mod inlane;
 mod lane;
 mod link;
 mod liveness;
+mod mtu;
 mod path;
 mod queue;
 mod quic;

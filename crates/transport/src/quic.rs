@@ -7,15 +7,15 @@ use std::sync::Arc;
 use peerchannel_security::{Identity, Tls, TlsError};
 use peerchannel_wire::NodeId;
 use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
-use quinn::{IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
+use quinn::{IdleTimeout, TransportConfig, VarInt};
 use quinn_proto::crypto::{CryptoError, HmacKey};
 use thiserror::Error;
 
 use crate::config::EndpointConfig;
 use crate::connection_id::ConnectionIds;
 use crate::liveness::LOW_POWER_INTERVAL;
+use crate::mtu::{DATAGRAM_MAX, PathMtus};
 use crate::registry::PARKED_MAX;
-use crate::routes::is_virtual;
 use crate::windows::Windows;
 
 /// Maximum bytes buffered for all pending incoming handshakes. A client hello with the post-quantum share
@@ -24,13 +24,6 @@ const INCOMING_BYTES_MAX: u64 = 512 * 1024;
 
 /// Maximum bytes buffered for one pending incoming handshake.
 const INCOMING_BYTES_EACH: u64 = 16 * 1024;
-
-/// Minimum MTU increase in bytes for which quinn sends an MTU probe.
-///
-/// MTU discovery searches between QUIC's minimum of 1200 bytes and 1452 bytes. This value is just above half
-/// of that range. The midpoint of the range is therefore too small an increase, and quinn probes 1452 bytes
-/// first.
-const MTU_STEP: u16 = 127;
 
 /// Key derivation context for stateless resets (RFC 9000 section 10.3.2).
 const RESET_CONTEXT: &str = "peerchannel 2026 transport stateless reset key v1";
@@ -52,10 +45,13 @@ pub(crate) enum SetupError {
 /// The keys for stateless resets and connection ids are derived from `identity`, so they stay the same across
 /// restarts. A node that restarts on the same port can therefore immediately reset its peers' stale
 /// connections (docs/protocol.md section 1).
-pub(crate) fn endpoint_config(identity: &Identity) -> quinn::EndpointConfig {
+pub(crate) fn endpoint_config(identity: &Identity, mtus: PathMtus) -> quinn::EndpointConfig {
     let mut config = quinn::EndpointConfig::new(Arc::new(ResetKey(*identity.derive_key(RESET_CONTEXT))));
     let key = *identity.derive_key(CONNECTION_ID_CONTEXT);
     config.cid_generator(move || Box::new(ConnectionIds::new(key)));
+    if mtus == PathMtus::Routed {
+        config.max_udp_payload_size(DATAGRAM_MAX).expect("the size is within QUIC's limits");
+    }
     config
 }
 
@@ -78,9 +74,10 @@ pub(crate) fn for_peer(
     config: &EndpointConfig,
     remote: SocketAddr,
     windows: &Windows,
+    mtus: PathMtus,
 ) -> Arc<quinn::ServerConfig> {
     let mut server = server.clone();
-    server.transport_config(Arc::new(transport_config(config, remote, windows)));
+    server.transport_config(Arc::new(transport_config(config, remote, windows, mtus)));
     Arc::new(server)
 }
 
@@ -90,16 +87,22 @@ pub(crate) fn client_config(
     expected: Option<NodeId>,
     remote: SocketAddr,
     windows: &Windows,
+    mtus: PathMtus,
 ) -> Result<(quinn::ClientConfig, peerchannel_security::PresentedNode), SetupError> {
     let (crypto, presented) = tls.client(expected)?;
     let mut client = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(crypto)?));
-    client.transport_config(Arc::new(transport_config(config, remote, windows)));
+    client.transport_config(Arc::new(transport_config(config, remote, windows, mtus)));
     Ok((client, presented))
 }
 
 /// Builds a connection's transport configuration. quinn's defaults suit a server and its clients, but a node
 /// has many untrusted peers, so windows and stream limits start small and grow with each established link.
-fn transport_config(config: &EndpointConfig, remote: SocketAddr, windows: &Windows) -> TransportConfig {
+fn transport_config(
+    config: &EndpointConfig,
+    remote: SocketAddr,
+    windows: &Windows,
+    mtus: PathMtus,
+) -> TransportConfig {
     // The watchdog sends the keep-alives and times out first. QUIC uses the lower of both ends' idle timeouts,
     // so this one must allow for the low-power interval.
     let idle_timeout = config.keep_alive.max(LOW_POWER_INTERVAL) + config.idle_timeout * 2;
@@ -114,22 +117,9 @@ fn transport_config(config: &EndpointConfig, remote: SocketAddr, windows: &Windo
         .datagram_receive_buffer_size(Some(config.datagram_buffer))
         .datagram_send_buffer_size(config.datagram_buffer)
         .congestion_controller_factory(config.congestion_control.factory())
-        // A tunnel's path changes without QUIC's knowledge, so a discovered MTU would not last.
-        .mtu_discovery_config((!is_virtual(remote)).then(mtu_discovery))
+        .mtu_discovery_config(mtus.discovery(remote))
         .enable_segmentation_offload(true);
     transport
-}
-
-/// Configures MTU discovery to probe only two sizes. It first tries 1452 bytes, which succeeds on Ethernet,
-/// and falls back to 1325 bytes.
-///
-/// By default, quinn sends four probes from each end of every connection (measured: 11 KB of the 20 KB that a
-/// new connection costs). That is wasteful in a mesh, where a node connects to many candidate neighbors and
-/// keeps few of them.
-fn mtu_discovery() -> MtuDiscoveryConfig {
-    let mut discovery = MtuDiscoveryConfig::default();
-    discovery.minimum_change(MTU_STEP);
-    discovery
 }
 
 /// Keyed BLAKE3 as a substitute for HMAC. It gives the same guarantee without a second hash function in this

@@ -14,8 +14,12 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::sync::mpsc;
 
+use crate::mtu::DATAGRAM_MAX;
 use crate::refusals::Refusals;
 use crate::routes::{Received, Routes, is_virtual};
+
+/// Maximum bytes of the datagrams that segmentation offload sends or receives together: one UDP datagram in IPv4.
+const OFFLOAD_MAX: usize = 65_507;
 
 #[derive(Debug)]
 pub(crate) struct RoutedSocket {
@@ -52,6 +56,17 @@ impl RoutedSocket {
 
     fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         self.refusals.read();
+        let Some(segment) = transmit.segment_size.filter(|_| transmit.contents.len() > OFFLOAD_MAX) else {
+            return self.send_offloaded(transmit);
+        };
+        // If a later part would block, quinn repeats the earlier ones, and the peer discards those packets.
+        for contents in transmit.contents.chunks((OFFLOAD_MAX / segment).max(1) * segment) {
+            self.send_offloaded(&Transmit { contents, ..transmit.clone() })?;
+        }
+        Ok(())
+    }
+
+    fn send_offloaded(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         match self.socket.try_send(transmit) {
             // After a queued error, tokio reports the socket as writable for good, so quinn would spin. A loss slows
             // the connection down instead.
@@ -154,7 +169,8 @@ impl AsyncUdpSocket for RoutedSocket {
     }
 
     fn max_receive_segments(&self) -> usize {
-        self.socket.max_receive_segments()
+        // quinn sizes each receive buffer for this many of the largest datagrams.
+        self.socket.max_receive_segments().min(usize::from(u16::MAX).div_ceil(DATAGRAM_MAX.into()))
     }
 
     fn may_fragment(&self) -> bool {

@@ -384,3 +384,23 @@ async fn initial_data_burst_does_not_block_the_welcome_frame() {
     dialer.establish(number).unwrap();
     assert!(frames(&mut at_dialer, Lane::Bulk, 16).await.iter().map(number_of).eq(0..16));
 }
+
+/// Ten such packets exceed what the kernel segments in one call.
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn loopback_carries_jumbo_packets() {
+    const JUMBO: u16 = 8952;
+    let pair = pair().await;
+    let ((link, _own), (_other, mut reader)) = link(&pair.at_a, &pair.at_b).await;
+    within("MTU discovery", async {
+        while pair.at_a.stats().path_mtu < JUMBO {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    })
+    .await;
+    for index in 0..20 {
+        link.push(Lane::Bulk, numbered(index, 250_000)).unwrap();
+        assert_eq!(number_of(&frames(&mut reader, Lane::Bulk, 1).await[0]), index);
+    }
+    assert_eq!(pair.at_a.stats().path_mtu, JUMBO);
+}
