@@ -5,6 +5,7 @@
 //! (docs/protocol.md section 4).
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -123,6 +124,17 @@ impl UnsignedBatch {
     pub fn in_swarm(mut self, swarm: bool) -> Self {
         if swarm != self.header.swarm {
             self.header = Header { swarm, ..self.header }.encode();
+        }
+        self
+    }
+
+    /// Sets the [maximum delay](Batch::max_delay) of a live feed, which is encoded as at least a millisecond.
+    #[must_use]
+    pub fn with_max_delay(mut self, delay: Option<Duration>) -> Self {
+        let max_delay_ms =
+            delay.map_or(0, |delay| u32::try_from(delay.as_millis()).unwrap_or(u32::MAX).max(1));
+        if max_delay_ms != self.header.max_delay_ms {
+            self.header = Header { max_delay_ms, ..self.header }.encode();
         }
         self
     }
@@ -386,6 +398,12 @@ impl Batch {
     #[must_use]
     pub const fn is_swarmed(&self) -> bool {
         self.header.swarm
+    }
+
+    /// Returns the delay beyond which members skip messages, if the stream is a live feed (docs/protocol.md section 4.20).
+    #[must_use]
+    pub fn max_delay(&self) -> Option<Duration> {
+        (self.header.max_delay_ms > 0).then(|| Duration::from_millis(self.header.max_delay_ms.into()))
     }
 
     /// Returns whether the batch belongs on the bulk lane, because it is too large for the interactive lane,

@@ -17,9 +17,13 @@ use crate::limits::{BATCH_MESSAGES_MAX, KEY_MAX, KEYED_BATCH_MAX};
 
 /// Field number of `BatchKeys.keys` and of `BatchAttributes.messages`.
 const ENTRIES_FIELD: u32 = 1;
-/// Numbers and types of the fields `follows`, `attributes` and `swarm` of `BatchHeader`, which some releases do not parse.
-const LATER_FIELDS: [(u32, WireType); 3] =
-    [(6, WireType::LengthDelimited), (7, WireType::LengthDelimited), (8, WireType::Varint)];
+/// Numbers and types of the fields of `BatchHeader` from `follows` on, which some releases do not parse.
+const LATER_FIELDS: [(u32, WireType); 4] = [
+    (6, WireType::LengthDelimited),
+    (7, WireType::LengthDelimited),
+    (8, WireType::Varint),
+    (9, WireType::Varint),
+];
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Header {
@@ -33,12 +37,22 @@ pub(crate) struct Header {
     pub(crate) attributes: Box<[Bytes]>,
     pub(crate) background: bool,
     pub(crate) swarm: bool,
+    pub(crate) max_delay_ms: u32,
 }
 
 impl Header {
     pub(crate) fn decode(encoded: Bytes) -> Result<Self, DecodeError> {
-        let proto::BatchHeader { first, count, published_ms, keys, background, attributes, swarm, .. } =
-            decode_fields(encoded.clone())?;
+        let proto::BatchHeader {
+            first,
+            count,
+            published_ms,
+            keys,
+            background,
+            attributes,
+            swarm,
+            max_delay_ms,
+            ..
+        } = decode_fields(encoded.clone())?;
         let first = Sequence::decode("first", first)?;
         if first == Sequence::ZERO {
             return Err(DecodeError::Invalid { field: "first", why: "sequences begin at 1" });
@@ -49,7 +63,7 @@ impl Header {
         Sequence::decode("last", first.get() + u64::from(count) - 1)?;
         let keys = decode_keys(&keys, count as usize);
         let attributes = split_attributes(attributes, count as usize);
-        Ok(Self { encoded, first, count, published_ms, keys, attributes, background, swarm })
+        Ok(Self { encoded, first, count, published_ms, keys, attributes, background, swarm, max_delay_ms })
     }
 
     /// Returns the encoded `follows` field of the batch header. The field names the last message that the
@@ -70,6 +84,7 @@ impl Header {
             keys: listed.encode_to_vec().into(),
             background: self.background,
             swarm: self.swarm,
+            max_delay_ms: self.max_delay_ms,
             follows: self.follows(),
             attributes: proto::BatchAttributes { messages: self.attributes.to_vec() }.encode_to_vec().into(),
         };

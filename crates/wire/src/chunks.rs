@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::error::{DecodeError, limit};
 use crate::generated as proto;
 use crate::id::Sequence;
-use crate::limits::CHUNKS_MAX;
+use crate::limits::{CHUNKS_MAX, EXTENSION_STREAMS_MAX};
 use crate::stream::StreamId;
 
 /// A set of zero-based chunk indexes of one message.
@@ -118,6 +118,50 @@ impl ChunkSet {
 impl FromIterator<usize> for ChunkSet {
     fn from_iter<I: IntoIterator<Item = usize>>(indexes: I) -> Self {
         Self::from_bits(indexes.into_iter().collect())
+    }
+}
+
+/// Identifies a chunk of a large message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ChunkId {
+    /// The message's stream.
+    pub stream: StreamId,
+    /// The message's sequence.
+    pub sequence: Sequence,
+    /// The index of the chunk, from 0. It is below [`CHUNKS_MAX`] in a decoded frame.
+    pub index: usize,
+}
+
+impl ChunkId {
+    /// Creates the id of the chunk `index` of a message.
+    #[must_use]
+    pub const fn new(stream: StreamId, sequence: Sequence, index: usize) -> Self {
+        Self { stream, sequence, index }
+    }
+
+    pub(crate) fn list_to_proto(ids: &[Self]) -> proto::ChunkIds {
+        let to_proto = |id: &Self| proto::ChunkId {
+            stream: Some(id.stream.to_proto()),
+            sequence: id.sequence.get(),
+            index: u32::try_from(id.index).unwrap_or(u32::MAX),
+        };
+        proto::ChunkIds { chunks: ids.iter().map(to_proto).collect() }
+    }
+
+    pub(crate) fn list_from_proto(list: &proto::ChunkIds) -> Result<Vec<Self>, DecodeError> {
+        limit("chunks", list.chunks.len(), EXTENSION_STREAMS_MAX)?;
+        list.chunks.iter().map(Self::from_proto).collect()
+    }
+
+    fn from_proto(message: &proto::ChunkId) -> Result<Self, DecodeError> {
+        let index = message.index as usize;
+        limit("index", index, CHUNKS_MAX - 1)?;
+        Ok(Self {
+            stream: StreamId::from_field(message.stream.as_ref())?,
+            sequence: Sequence::decode("sequence", message.sequence)?,
+            index,
+        })
     }
 }
 
@@ -232,5 +276,17 @@ mod tests {
             prop_assert_eq!((less.len(), less.is_empty()), (left, left == 0));
             prop_assert_eq!(less, one.without(&other));
         }
+    }
+
+    #[test]
+    fn chunk_ids_are_decoded_only_within_the_limits() {
+        let origin = crate::NodeId::from_bytes([1; 32]);
+        let channel = crate::ChannelName::new("c").unwrap();
+        let stream = StreamId { origin, epoch: crate::Epoch::new(1).unwrap(), channel };
+        let id = |index| ChunkId::new(stream.clone(), Sequence::ZERO.next(), index);
+        let decode = |ids: &[ChunkId]| ChunkId::list_from_proto(&ChunkId::list_to_proto(ids));
+        assert_eq!(decode(&[id(0), id(CHUNKS_MAX - 1)]).unwrap(), [id(0), id(CHUNKS_MAX - 1)]);
+        assert!(decode(&[id(CHUNKS_MAX)]).is_err());
+        assert!(decode(&vec![id(0); EXTENSION_STREAMS_MAX + 1]).is_err());
     }
 }

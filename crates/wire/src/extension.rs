@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 
+use crate::chunks::ChunkId;
 use crate::control::ControlFrame;
 use crate::epoch_notice::EpochNotice;
 use crate::error::{DecodeError, limit};
@@ -88,6 +89,10 @@ pub enum Extension {
     /// Offers [swarmed](crate::Batch::is_swarmed) batches, each given by its messages. For their publisher, it
     /// acknowledges them.
     Have(Vec<StreamRange>),
+    /// Offers chunks of swarmed messages. For their publisher, it acknowledges them.
+    HaveChunks(Vec<ChunkId>),
+    /// Requests offered chunks, in addition to those requested before.
+    PullChunks(Vec<ChunkId>),
     /// Asks for offers of the swarmed batches with these messages.
     Want(StreamRange),
     /// Names the member that an open [`RollCall`](crate::RollCall) of the receiver waits for.
@@ -172,9 +177,13 @@ impl Extension {
             Self::Stripe { .. } => Features::STRIPES,
             Self::Expulsions(_) => Features::EXPULSIONS,
             Self::Select { .. } | Self::Selected { .. } | Self::Backbone(_) => Features::SELECTION,
-            Self::Have(_) | Self::Want(_) | Self::Awaited { .. } | Self::Mute(_) | Self::Unmute => {
-                Features::SWARM
-            }
+            Self::Have(_)
+            | Self::HaveChunks(_)
+            | Self::PullChunks(_)
+            | Self::Want(_)
+            | Self::Awaited { .. }
+            | Self::Mute(_)
+            | Self::Unmute => Features::SWARM,
         }
     }
 
@@ -216,6 +225,8 @@ impl Extension {
             &Self::Selected { serial, complete } => Kind::Selected(proto::Selected { serial, complete }),
             Self::Backbone(label) => Kind::Backbone(label.to_proto()),
             Self::Have(batches) => Kind::Have(proto::Have { batches: ranges_to_proto(batches) }),
+            Self::HaveChunks(chunks) => Kind::HaveChunks(ChunkId::list_to_proto(chunks)),
+            Self::PullChunks(chunks) => Kind::PullChunks(ChunkId::list_to_proto(chunks)),
             Self::Mute(stream) => Kind::Mute(stream.to_proto()),
             Self::Unmute => Kind::Unmute(proto::Unmute {}),
             Self::Want(messages) => Kind::Want(messages.to_proto()),
@@ -276,6 +287,8 @@ impl Extension {
             }
             Kind::Selected(proto::Selected { serial, complete }) => Self::Selected { serial, complete },
             Kind::Backbone(label) => Self::Backbone(BackboneLabel::from_proto(&label)?),
+            Kind::HaveChunks(list) => Self::HaveChunks(ChunkId::list_from_proto(&list)?),
+            Kind::PullChunks(list) => Self::PullChunks(ChunkId::list_from_proto(&list)?),
             Kind::Mute(stream) => Self::Mute(StreamId::from_proto(&stream)?),
             Kind::Unmute(proto::Unmute {}) => Self::Unmute,
             Kind::Want(messages) => Self::Want(StreamRange::from_proto(&messages)?),

@@ -67,6 +67,18 @@ impl Manifest {
         self.header.published_ms
     }
 
+    /// Returns whether the message is [swarmed](Batch::is_swarmed).
+    #[must_use]
+    pub const fn is_swarmed(&self) -> bool {
+        self.header.swarm
+    }
+
+    /// Returns whether the message is the value of a key.
+    #[must_use]
+    pub const fn is_keyed(&self) -> bool {
+        !self.header.keys.is_empty()
+    }
+
     /// Returns the size of the body in bytes.
     #[must_use]
     pub const fn size(&self) -> usize {

@@ -116,7 +116,7 @@ pub use attributes::{Attributes, HeaderError, Headers, MessageId};
 pub use batch::{Batch, Body, UnsignedBatch};
 pub use certificate::{Delegation, MemberCertificate};
 pub use channel_summary::ChannelSummary;
-pub use chunks::{ChunkPull, ChunkSet, ChunksLater};
+pub use chunks::{ChunkId, ChunkPull, ChunkSet, ChunksLater};
 pub use control::{
     Connect, ControlFrame, Disconnect, DisconnectReason, LinkPurpose, Refuse, RefuseReason, Welcome,
 };

@@ -70,6 +70,9 @@ pub(crate) struct PublishArgs {
     /// Send at the lowest priority
     #[arg(long, conflicts_with_all = ["hops", "volatile"])]
     pub(crate) background: bool,
+    /// Publish a live feed: subscribers on slow lines skip the messages that would put them more than about TIME behind, such as 4s
+    #[arg(long, value_name = "TIME", value_parser = super::duration::parse_time_limit, conflicts_with_all = ["hops", "volatile", "delivered", "stored"])]
+    pub(crate) max_delay: Option<Duration>,
     /// Wait until every member has the messages, and print how many do
     #[arg(long, conflicts_with_all = ["hops", "volatile"])]
     pub(crate) delivered: bool,

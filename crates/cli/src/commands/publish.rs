@@ -106,6 +106,9 @@ pub(super) async fn run(mut args: PublishArgs, settings: &Settings, mut stop: St
     if args.background {
         channel.set_priority(Priority::Background).await?;
     }
+    if args.max_delay.is_some() {
+        channel.set_max_delay(args.max_delay).await?;
+    }
     let lane = match (args.hops, args.volatile) {
         (Some(hops), _) => Lane::Local(hops),
         (None, true) => Lane::Volatile,

@@ -307,6 +307,7 @@ fn status_json(status: &Status, stats: &MeshStats) -> String {
         "complete": status.size.complete,
         "addr": status.local_address,
         "advertised": status.advertised,
+        "awaited_member": status.awaited_member.map(|node| node.to_string()),
         "mapped": status.mapped,
         "websocket_url": status.websocket_url.as_ref().map(ToString::to_string),
         "relays": relays,

@@ -161,6 +161,9 @@ impl Links {
                 Extension::Have(batches) => {
                     Some(Paced::Repeatable(Paced::bytes(batches.iter().map(StreamRange::stream))))
                 }
+                Extension::HaveChunks(chunks) | Extension::PullChunks(chunks) => {
+                    Some(Paced::Repeatable(Paced::bytes(chunks.iter().map(|chunk| &chunk.stream))))
+                }
                 _ => None,
             };
             cx.send_paced(link, extension.to_frame(), paced);

@@ -50,7 +50,13 @@ impl Node {
                 self.broadcast.report_absence(&mut broadcast_env!(self), now, age);
             }
             Extension::Have(batches) => {
-                self.broadcast.on_have(&mut broadcast_env!(self), now, from, &batches);
+                self.broadcast.on_have(&mut broadcast_env!(self), now, from, batches);
+            }
+            Extension::HaveChunks(chunks) => {
+                self.broadcast.on_have_chunks(&mut broadcast_env!(self), now, from, chunks);
+            }
+            Extension::PullChunks(chunks) => {
+                self.broadcast.on_pull_chunks(&mut broadcast_env!(self), now, from, chunks);
             }
             Extension::Want(messages) => self.broadcast.on_want(&mut broadcast_env!(self), from, &messages),
             Extension::Awaited { nonce, member } => self.publish.on_awaited(from, nonce, member),

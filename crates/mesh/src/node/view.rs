@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use peerchannel_wire::{Epoch, Features, LinkKind, MemberName, MemberRecord, MemberStatus, NodeId};
+use peerchannel_wire::{Epoch, Features, LinkKind, MemberName, MemberRecord, MemberStatus, NodeId, StreamId};
 
 use super::Node;
 use crate::context::Leaving;
@@ -98,6 +98,12 @@ impl Node {
     #[must_use]
     pub const fn awaited_member(&self) -> Option<NodeId> {
         self.publish.awaited_member()
+    }
+
+    /// Returns whether the newest batch of another member's stream is of a [live feed](Self::set_max_delay).
+    #[must_use]
+    pub fn is_live_feed(&self, stream: &StreamId) -> bool {
+        self.broadcast.streams().get(stream).is_some_and(|inbound| inbound.flow().live_wait().is_some())
     }
 
     /// Returns a member's display name, if the member is known.

@@ -6,10 +6,11 @@
 //!                                    publish                              publish
 //! ```
 //! Busy and idle channels count against `channels_per_origin_max`. A *released* channel has had its send
-//! state freed. It keeps only its sequence numbers and priority, and counts against
+//! state freed. It keeps only its sequence numbers and settings, and counts against
 //! `Config::channels_per_join`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use peerchannel_wire::{ChannelName, Sequence};
 
@@ -72,7 +73,7 @@ pub(crate) struct Publishing {
     pub(super) push_window: PushWindow,
 }
 
-/// The remaining state of an idle channel after its send state is freed: the sequence numbers and priority
+/// The remaining state of an idle channel after its send state is freed: the sequence numbers and settings
 /// needed to reopen it.
 #[derive(Debug, Default, Clone, Copy)]
 struct Released {
@@ -80,6 +81,7 @@ struct Released {
     local: Sequence,
     volatile: Sequence,
     priority: Priority,
+    max_delay: Option<Duration>,
 }
 
 /// One channel's contribution to the byte totals and channel sets of `Publishing`.
@@ -165,22 +167,24 @@ impl Publishing {
         self.busy.len() < config.active_channels()
     }
 
-    /// Creates the send state of a channel, restoring its sequence numbers and priority if it was used
+    /// Creates the send state of a channel, restoring its sequence numbers and settings if it was used
     /// before.
     fn open(&mut self, channel: &ChannelName) {
-        let Released { last, local, volatile, priority } = self.released.remove(channel).unwrap_or_default();
+        let Released { last, local, volatile, priority, max_delay } =
+            self.released.remove(channel).unwrap_or_default();
         let mut outgoing = Outgoing::after(last);
         (outgoing.local, outgoing.volatile, outgoing.priority) = (local, volatile, priority);
+        outgoing.max_delay = max_delay;
         self.account(channel, Load::default(), Load::of(&outgoing));
         self.channels.insert(channel.clone(), outgoing);
     }
 
-    /// Frees an idle channel's send state, keeping only its sequence numbers and priority. Returns the
+    /// Frees an idle channel's send state, keeping only its sequence numbers and settings. Returns the
     /// channel's former contribution to the running totals.
     fn release(&mut self, channel: &ChannelName) -> Load {
         let Some(outgoing) = self.channels.remove(channel) else { return Load::default() };
-        let Outgoing { accepted: last, local, volatile, priority, .. } = outgoing;
-        self.released.insert(channel.clone(), Released { last, local, volatile, priority });
+        let Outgoing { accepted: last, local, volatile, priority, max_delay, .. } = outgoing;
+        self.released.insert(channel.clone(), Released { last, local, volatile, priority, max_delay });
         let load = Load::of(&outgoing);
         self.account(channel, load, Load::default());
         load
@@ -190,10 +194,24 @@ impl Publishing {
     /// already been used.
     pub(super) fn set_priority(&mut self, config: &Config, channel: &ChannelName, priority: Priority) {
         if self.update(channel, |outgoing| outgoing.priority = priority).is_none()
-            && (self.used() < config.channels_per_join() || self.released.contains_key(channel))
+            && let Some(released) = self.released_or_new(config, channel)
         {
-            self.released.entry(channel.clone()).or_default().priority = priority;
+            released.priority = priority;
         }
+    }
+
+    /// Sets a channel's maximum delay, with the same exception as [`set_priority`](Self::set_priority).
+    pub(super) fn set_max_delay(&mut self, config: &Config, channel: &ChannelName, delay: Option<Duration>) {
+        if self.update(channel, |outgoing| outgoing.max_delay = delay).is_none()
+            && let Some(released) = self.released_or_new(config, channel)
+        {
+            released.max_delay = delay;
+        }
+    }
+
+    fn released_or_new(&mut self, config: &Config, channel: &ChannelName) -> Option<&mut Released> {
+        let has_room = self.used() < config.channels_per_join() || self.released.contains_key(channel);
+        has_room.then(|| self.released.entry(channel.clone()).or_default())
     }
 
     /// Counts a sent batch against the mesh-wide flow control window. Its bytes stay in that window until a
@@ -207,9 +225,11 @@ impl Publishing {
     /// that channel may be delaying the call.
     pub(super) fn note_flooded(&mut self, channel: &ChannelName, last: Sequence, bytes: u64) {
         let priority = self.priority(channel);
-        let mut adopted = std::mem::take(&mut self.orphaned[priority as usize]);
+        // No window waits for a live feed's calls, so they must not cover other channels.
+        let adopts = self.channels.get(channel).is_some_and(|outgoing| outgoing.max_delay.is_none());
+        let mut adopted = if adopts { std::mem::take(&mut self.orphaned[priority as usize]) } else { 0 };
         self.unmerged = self.unmerged.min(self.uncalled.len());
-        if self.uncalled.len() >= self.unmerged + SEPARATE_CALLS_MAX {
+        if adopts && self.uncalled.len() >= self.unmerged + SEPARATE_CALLS_MAX {
             for other in self.uncalled.clone() {
                 let merge = |Outgoing { spread, priority: own, .. }: &mut Outgoing| {
                     if *own == priority && spread.reached == spread.called {
@@ -231,8 +251,12 @@ impl Publishing {
     /// numbers.
     pub(super) fn restart_released(&mut self) {
         self.released.retain(|_, released| {
-            *released = Released { priority: released.priority, ..Released::default() };
-            released.priority != Priority::Normal
+            *released = Released {
+                priority: released.priority,
+                max_delay: released.max_delay,
+                ..Released::default()
+            };
+            released.priority != Priority::Normal || released.max_delay.is_some()
         });
         self.streams = self.channels.values().filter(|outgoing| outgoing.accepted > Sequence::ZERO).count();
     }

@@ -20,8 +20,9 @@ use peerchannel_wire::{ChannelName, Features, Sequence};
 
 use super::acks::owed_ack;
 use super::{Env, Publisher};
-use crate::broadcast::is_sent_in_chunks;
-use crate::context::{Leaving, MovingSum};
+use crate::broadcast::{Broadcast, is_sent_in_chunks};
+use crate::context::{Context, Leaving, MovingSum};
+use crate::links::{Link, Links};
 use crate::time::Time;
 
 /// The smallest batch whose offers and pulls cost a few percent of its size. It is also the initial window, and the
@@ -71,6 +72,8 @@ pub(super) struct Congestion {
     // Invariant: the sum of the bytes of `unacked`.
     in_flight: usize,
     swarmed_until: Time,
+    /// The last message of the last swarmed batch.
+    last_swarmed: Sequence,
 }
 
 #[derive(Debug)]
@@ -88,6 +91,8 @@ struct Backlog {
     /// The bytes that wait for a batch.
     bytes: usize,
     has_unseeded: bool,
+    /// Whether the next message is so large that a tree would delay it, even if it is the only one.
+    is_chunked: bool,
     /// Whether members beyond the neighbors are behind.
     is_mesh_late: bool,
 }
@@ -111,6 +116,9 @@ impl Congestion {
         if backlog.has_unseeded {
             return Sending::WaitForSeed;
         }
+        if backlog.is_chunked {
+            return Sending::Swarm(BATCH_BYTES_MAX);
+        }
         // A full window is a load too, even after its batches have left `recent`.
         let has_backlog = late_at.is_some() && backlog.bytes >= BATCH_MIN;
         if !self.is_busy(now) && !has_backlog {
@@ -133,6 +141,9 @@ impl Congestion {
     fn note_batch(&mut self, now: Time, sending: Sending, last: Sequence, bytes: usize, late_at: Time) {
         self.recent.add(now, SECOND, bytes as u64);
         self.last_batch = now;
+        if matches!(sending, Sending::Swarm(_)) {
+            self.last_swarmed = last;
+        }
         if !self.is_busy(now) && bytes < BATCH_MIN / 2 {
             return;
         }
@@ -168,7 +179,8 @@ impl Publisher {
     pub(super) fn next_sending(&mut self, env: &Env<'_>, now: Time, channel: &ChannelName) -> Sending {
         let publishing = &mut self.publishing;
         let outgoing = publishing.channels.get_mut(channel);
-        let Some(outgoing) = outgoing.filter(|outgoing| is_controlled(env, outgoing.next_size())) else {
+        let Some(outgoing) = outgoing.filter(|outgoing| outgoing.next_size().is_some() && is_controlled(env))
+        else {
             return Sending::Push(BATCH_BYTES_MAX);
         };
         let stream = env.cx.own_stream(channel);
@@ -177,7 +189,9 @@ impl Publisher {
             self.roll_calls.iter().filter(|call| !call.count && *call.messages.stream() == stream);
         let backlog = Backlog {
             bytes: outgoing.gathered_bytes(),
-            has_unseeded: env.broadcast.has_unseeded(&stream),
+            // The batches of a live feed wait for a link instead, which skips those that are too old.
+            has_unseeded: outgoing.max_delay.is_none() && env.broadcast.has_unseeded(&stream),
+            is_chunked: outgoing.next_size().is_some_and(is_sent_in_chunks),
             is_mesh_late: calls.any(|call| now.since(call.since) >= SECOND + ack_timeout(env)),
         };
         match outgoing.congestion.decide(now, &mut publishing.push_window, backlog) {
@@ -200,11 +214,27 @@ impl Publisher {
         sending: Sending,
         (last, bytes): (Sequence, usize),
     ) {
-        if is_controlled(env, Some(bytes))
+        if is_controlled(env)
             && let Some(outgoing) = self.publishing.channels.get_mut(channel)
         {
             outgoing.congestion.note_batch(now, sending, last, bytes, now + ack_timeout(env));
         }
+    }
+
+    /// Returns whether a swarmed message in the publish window is with only one of several custodians that keep up.
+    ///
+    /// A pushed message is on its way to all neighbors when it is committed, but a swarmed one is not. If this node left
+    /// now, a single crash would lose it.
+    pub(crate) fn awaits_second_copy(&self, cx: &Context, links: &Links, broadcast: &Broadcast) -> bool {
+        let is_custodian =
+            |link: &&Link| link.status.is_custodian() && self.peers.of(link).is_waited_for(link);
+        self.publishing.busy().any(|(channel, outgoing)| {
+            let stream = cx.own_stream(channel);
+            let custodians = || links.flooding().filter(is_custodian).filter(|link| link.follows(&stream));
+            let has_all =
+                |link: &&Link| broadcast.acked_by(link.id, channel) >= outgoing.congestion.last_swarmed;
+            custodians().filter(has_all).count() < custodians().count().min(2)
+        })
     }
 
     /// Updates a channel's bytes in flight after an acknowledgement. Returns whether they have decreased.
@@ -219,13 +249,11 @@ impl Publisher {
     }
 }
 
-/// Returns whether congestion control applies to a batch whose first message has this size.
+/// Returns whether congestion control applies.
 ///
-/// Chunked messages have a scheduler of their own. Members on one host share no line but a processor, for which
-/// pushing is cheaper.
-fn is_controlled(env: &Env<'_>, size: Option<usize>) -> bool {
-    size.is_some_and(|size| !is_sent_in_chunks(size))
-        && env.cx.config.trees
+/// Members on one host share no line but a processor, for which pushing is cheaper.
+fn is_controlled(env: &Env<'_>) -> bool {
+    env.cx.config.trees
         && env.links.flooding().any(|link| !link.address.ip().to_canonical().is_loopback())
         && env.links.flooding().any(|link| link.features.contains(Features::SWARM))
 }
@@ -239,7 +267,8 @@ mod tests {
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
-    const BACKLOG: Backlog = Backlog { bytes: 1 << 20, has_unseeded: false, is_mesh_late: false };
+    const BACKLOG: Backlog =
+        Backlog { bytes: 1 << 20, has_unseeded: false, is_chunked: false, is_mesh_late: false };
 
     #[derive(Default)]
     struct Channel {
@@ -309,7 +338,7 @@ mod tests {
     fn quiet_channel_is_pushed_although_a_neighbor_never_acknowledges() {
         let mut channel = Channel::default();
         for _ in 0..1000 {
-            let sending = channel.decide(Backlog { bytes: 200, has_unseeded: false, is_mesh_late: true });
+            let sending = channel.decide(Backlog { bytes: 200, is_mesh_late: true, ..BACKLOG });
             assert_eq!(sending, Sending::Push(BATCH_MIN));
             channel.last = channel.last.next();
             channel.congestion.note_batch(channel.now, sending, channel.last, 200, channel.now);

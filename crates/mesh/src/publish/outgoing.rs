@@ -125,6 +125,8 @@ pub(crate) struct Outgoing {
     pub(super) congestion: Congestion,
     /// The priority relative to this node's other channels.
     pub(super) priority: Priority,
+    /// The delay beyond which messages are skipped, if the channel is a live feed.
+    pub(super) max_delay: Option<Duration>,
     /// The sequences of the last hop-limited (`local`) and the last `volatile` message.
     pub(super) local: Sequence,
     pub(super) volatile: Sequence,
@@ -299,6 +301,7 @@ impl Outgoing {
             .with_attributes(&all_attributes)
             .with_predecessor(self.follows.as_deref().filter(|_| first.get() == 1))
             .in_background(self.priority == Priority::Background)
+            .with_max_delay(self.max_delay)
             .in_swarm(matches!(sending, Sending::Swarm(_)));
         Some(self.signing.insert(batch))
     }
@@ -331,6 +334,7 @@ impl Outgoing {
         self.accepted = Sequence::new(evicted).unwrap_or_default();
         self.flooded = self.accepted;
         (self.priority, self.follows) = (old.priority, old.follows);
+        self.max_delay = old.max_delay;
         // The byte count continues, because open roll calls refer to it.
         let sent = old.spread.flooded;
         self.spread = MeshProgress { flooded: sent, called: sent, reached: sent, own_uncalled: 0 };
@@ -352,8 +356,12 @@ impl Outgoing {
         self.signing.take()
     }
 
-    pub(super) const fn confirmed(&self) -> Sequence {
-        self.confirmed
+    /// Returns the position that a neighbor needs to be seeded the next batch.
+    ///
+    /// One that is behind the publish window may be unable to buffer the batch. One that is behind others in a live feed may
+    /// pass it on too late for them.
+    pub(super) const fn seed_position(&self) -> Sequence {
+        if self.max_delay.is_some() { self.committed } else { self.confirmed }
     }
 
     /// Records that all readers have the messages up to `through`, so that the window need not wait for other neighbors.

@@ -335,8 +335,8 @@ impl Publisher {
         env.cx.stats.batches_sent += 1;
         self.publishing.note_flooded(channel, batch.last(), window_cost(&batch));
         let last = batch.last();
-        let confirmed = self.publishing.position(channel, Outgoing::confirmed).unwrap_or_default();
-        let flood = env.broadcast.send_own(&mut broadcast_env!(env), now, channel, batch, confirmed);
+        let required = self.publishing.position(channel, Outgoing::seed_position).unwrap_or_default();
+        let flood = env.broadcast.send_own(&mut broadcast_env!(env), now, channel, batch, required);
         self.publishing.budget.note_sent(&flood);
         self.start_slow_check(env, now);
         self.call_after_batch(env, now, channel);

@@ -4,6 +4,8 @@
 //! flight may use. Background channels yield to all others. They get only half of the window, and use the bulk lane of every
 //! link (docs/protocol.md section 4.6).
 
+use std::time::Duration;
+
 use peerchannel_wire::limits::INTERACTIVE_BODY_MAX;
 use peerchannel_wire::{ChannelName, Features};
 
@@ -57,6 +59,11 @@ impl Publisher {
     /// Implements `Node::set_priority`.
     pub(crate) fn set_priority(&mut self, cx: &Context, channel: &ChannelName, priority: Priority) {
         self.publishing.set_priority(&cx.config, channel, priority);
+    }
+
+    /// Implements `Node::set_max_delay`.
+    pub(crate) fn set_max_delay(&mut self, cx: &Context, channel: &ChannelName, delay: Option<Duration>) {
+        self.publishing.set_max_delay(&cx.config, channel, delay);
     }
 
     /// Implements `Node::priority`.

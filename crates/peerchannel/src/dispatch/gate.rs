@@ -151,8 +151,9 @@ impl Gate {
         } else if let Some(passed) = self.skips_from(&stream, first) {
             self.park(&stream, passed, first.previous());
         }
+        let is_recoverable = self.is_recoverable(&item);
         if let Some(parked) = self.parked.get_mut(&stream) {
-            if item.size() <= self.room && !is_recoverable(&item) {
+            if item.size() <= self.room && !is_recoverable {
                 self.room -= item.size();
                 parked.held.push(item);
             } else {
@@ -162,7 +163,7 @@ impl Gate {
             }
             return None;
         }
-        if self.parks && is_recoverable(&item) && self.parked.len() < PARKED_MAX {
+        if self.parks && is_recoverable && self.parked.len() < PARKED_MAX {
             let passed = self.track(&stream).passed.max(first.previous());
             self.park(&stream, passed, last);
             return None;
@@ -350,6 +351,13 @@ impl Gate {
             .then_some(track.passed)
     }
 
+    /// Returns whether an item is a gap that an archive may fill, and that the subscription would rather wait for.
+    const fn is_recoverable(&self, item: &Incoming) -> bool {
+        let Incoming::Gap(gap) = item else { return false };
+        let wants_recent = gap.skipped && self.replayed.is_none();
+        matches!(gap.reason, GapReason::Gone | GapReason::TimedOut) && !wants_recent
+    }
+
     fn is_unplaced(&self, stream: &StreamId) -> bool {
         self.parked.get(stream).is_some_and(|parked| parked.unplaced.is_some())
     }
@@ -389,11 +397,6 @@ impl Gate {
             }
         }
     }
-}
-
-/// Whether an item is a gap that an archive may fill.
-const fn is_recoverable(item: &Incoming) -> bool {
-    matches!(item, Incoming::Gap(gap) if matches!(gap.reason, GapReason::Gone | GapReason::TimedOut))
 }
 
 #[cfg(test)]
@@ -454,6 +457,20 @@ mod tests {
         let standing = gate.standing(&[(stream(1), seq(7))].into());
         assert_eq!((standing.read[&stream(1)], standing.holes[&stream(1)]), (seq(1), seq(6)));
         assert_eq!(gate.release(|_| Some(seq(6))), [message(7)]);
+    }
+
+    #[test]
+    fn only_a_subscription_with_history_waits_for_what_a_live_feed_has_skipped() {
+        let Incoming::Gap(gap) = gap(1, 3) else { unreachable!() };
+        let skipped = Incoming::Gap(Gap { skipped: true, ..gap });
+        for has_history in [false, true] {
+            let mut gate = Gate::new(usize::MAX, WallClock::default());
+            gate.set_parks(true);
+            if has_history {
+                gate.follow_history(BTreeSet::new(), 0);
+            }
+            assert_eq!(gate.admit(skipped.clone()).is_none(), has_history);
+        }
     }
 
     #[test]

@@ -58,6 +58,8 @@ pub(crate) enum Command {
     SetFilter { channel: Option<ChannelName>, filter: Option<Box<dyn Filter>>, reply: oneshot::Sender<()> },
     /// Sets a channel's priority, and replies once it is in effect.
     SetPriority { channel: ChannelName, priority: Priority, reply: oneshot::Sender<()> },
+    /// Sets a channel's maximum delay, and replies once it is in effect.
+    SetMaxDelay { channel: ChannelName, delay: Option<Duration>, reply: oneshot::Sender<()> },
     /// Makes this node a custodian of a channel.
     TakeCustody(ChannelName),
     /// Queries the resolvers and tries to open one more link.

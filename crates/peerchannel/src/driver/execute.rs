@@ -54,6 +54,10 @@ impl Driver {
                 self.publishing.resume(&cx.core);
                 let _ = reply.send(());
             }
+            Command::SetMaxDelay { channel, delay, reply } => {
+                cx.core.with(|core, _| core.set_max_delay(&channel, delay));
+                let _ = reply.send(());
+            }
             Command::TakeCustody(channel) => cx.core.with(|core, _| core.add_custody_channel(channel)),
             Command::Refresh => cx.core.with(Node::refresh),
             Command::RenewEpoch => cx.core.with(Node::renew_epoch),

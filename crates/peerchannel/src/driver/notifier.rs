@@ -70,7 +70,8 @@ impl Notifier {
             Event::Gap { stream, first, last, reason } => {
                 let name = cx.name_of(stream.origin);
                 let channel = stream.channel.clone();
-                let gap = Gap::new(stream, name, first, last, reason);
+                let skipped = cx.core.with(|core, _| core.is_live_feed(&stream));
+                let gap = Gap { skipped, ..Gap::new(stream, name, first, last, reason) };
                 cx.registry.deliver(&channel, &[Incoming::Gap(gap)]);
             }
             Event::Incomplete { channel, reason } => cx.registry.incomplete(Incomplete::new(channel, reason)),

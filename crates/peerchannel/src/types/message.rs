@@ -171,6 +171,8 @@ pub struct Gap {
     pub undecryptable: bool,
     // Whether the only evidence of the messages is a neighbor's listing. The gap then moves no cursor.
     pub(crate) hearsay: bool,
+    // Whether the messages were skipped to keep up with a live feed. Only a subscription with history waits for them.
+    pub(crate) skipped: bool,
 }
 
 impl Gap {
@@ -195,6 +197,7 @@ impl Gap {
             damaged: false,
             undecryptable: false,
             hearsay: false,
+            skipped: false,
         }
     }
 
@@ -214,6 +217,7 @@ impl Gap {
             damaged: false,
             undecryptable: false,
             hearsay: false,
+            skipped: false,
         }
     }
 
@@ -237,6 +241,7 @@ impl fmt::Display for Gap {
                 "sealed, and no key that this member could get opens it"
             }
             GapReason::Filtered => "blocked by a propagation filter",
+            GapReason::TimedOut if self.skipped => "skipped to keep up with a live feed",
             GapReason::TimedOut => "not recovered in time",
             GapReason::TooLarge => "too large for this node: see max_message and hold_back_bytes",
             GapReason::TooMuch => "more history than fits into half of subscription_bytes",

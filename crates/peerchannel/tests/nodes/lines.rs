@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use peerchannel::{Config, Mesh};
+use peerchannel::{Config, Incoming, Mesh, Subscription};
 use peerchannel_simnet::{Conditions, Network};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
@@ -196,6 +196,101 @@ async fn swarm_survives_loss_and_the_failure_of_members() {
     homes.members[3].leave().await;
     let took = stream.await.unwrap();
     assert!(took < line_time(600) * 3, "{took:?}");
+}
+
+/// What a viewer of a live feed has seen.
+#[derive(Debug, Default)]
+struct Viewed {
+    frames: u32,
+    skipped: u64,
+    longest_delay: Duration,
+}
+
+const FRAMES: u32 = 200;
+const MAX_DELAY: Duration = Duration::from_secs(4);
+
+impl Homes {
+    /// Publishes a live feed of 4 Mbit/s in frames of `size` bytes, to viewers of which the last has a line of 1 Mbit/s.
+    async fn show_feed(&self, size: u32) -> Vec<Viewed> {
+        self.network.set_line(address(self.members.len() - 1), RATE / 10, RATE / 10);
+        let interval = Duration::from_micros(2 * u64::from(size));
+        let began = Instant::now();
+        let mut viewers = Vec::new();
+        for mesh in &self.members[1..] {
+            viewers.push(tokio::spawn(view(mesh.channel("camera").subscribe(), began, interval)));
+        }
+        let camera = self.members[0].channel("camera");
+        camera.set_max_delay(Some(MAX_DELAY)).await.unwrap();
+        for number in 0..FRAMES {
+            let mut frame = number.to_be_bytes().to_vec();
+            frame.resize(size as usize, 0);
+            camera.try_publish(frame).await.expect("the feed waits for nobody");
+            sleep(interval).await;
+        }
+        let mut viewed = Vec::new();
+        for viewer in viewers {
+            viewed.push(viewer.await.unwrap());
+        }
+        viewed
+    }
+}
+
+/// Reads a feed to its end, and checks that each frame is delivered in order or covered by a gap.
+async fn view(mut feed: Subscription, began: Instant, interval: Duration) -> Viewed {
+    let mut viewed = Viewed::default();
+    let mut next = 0;
+    while next < FRAMES {
+        match within(feed.next()).await.unwrap() {
+            Incoming::Message(frame) => {
+                assert_eq!(frame.payload[..4], next.to_be_bytes());
+                viewed.longest_delay = viewed.longest_delay.max((began + interval * next).elapsed());
+                viewed.frames += 1;
+                next += 1;
+            }
+            Incoming::Gap(gap) => {
+                assert_eq!(gap.first.get(), u64::from(next) + 1);
+                viewed.skipped += gap.last.get() - u64::from(next);
+                next = u32::try_from(gap.last.get()).unwrap();
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+    viewed
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_viewer_of_a_live_feed_gets_recent_frames_on_a_slow_line() {
+    let [slow] = &Homes::with_config(2, 0.0, &Config::default()).await.show_feed(40_000).await[..] else {
+        panic!()
+    };
+    assert!(slow.frames > FRAMES / 5 && slow.longest_delay < MAX_DELAY * 3 / 2, "{slow:?}");
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn slow_viewer_of_a_live_feed_skips_frames_and_delays_nobody() {
+    for size in [20_000, 80_000] {
+        let viewed = Homes::with_config(5, 0.0, &Config::default()).await.show_feed(size).await;
+        let (slow, fast) = viewed.split_last().unwrap();
+        assert!(slow.frames > FRAMES / 8 && slow.longest_delay < MAX_DELAY * 3, "{slow:?}");
+        // One of the first frames may be seeded to the slow viewer, before it has fallen behind.
+        assert!(fast.iter().all(|fast| fast.skipped <= 2 && fast.longest_delay < MAX_DELAY), "{fast:?}");
+    }
+}
+
+/// A publisher that uploaded each message to three neighbors would take three times as long.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn members_share_the_upload_of_a_large_message() {
+    let homes = Homes::with_config(5, 0.0, &Config::default()).await;
+    let inboxes: Vec<_> = homes.members[1..].iter().map(|mesh| mesh.channel("c").subscribe()).collect();
+    let payload: Vec<u8> = (0..=u8::MAX).cycle().take(125 * SIZE).collect();
+    let began = Instant::now();
+    homes.members[0].channel("c").publish(payload.clone()).await.unwrap();
+    for mut inbox in inboxes {
+        assert_eq!(next_message(&mut inbox).await.payload, payload);
+    }
+    assert!(began.elapsed() < line_time(125) * 2, "{:?}", began.elapsed());
 }
 
 impl Homes {

@@ -1647,7 +1647,7 @@ impl ExpulsionsKind {
 pub struct Extension {
     #[prost(
         oneof = "extension::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
+        tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
     )]
     pub kind: ::core::option::Option<extension::Kind>,
 }
@@ -1704,6 +1704,12 @@ pub mod extension {
         Mute(super::Stream),
         #[prost(message, tag = "21")]
         Unmute(super::Unmute),
+        /// Offers chunks of swarmed messages. For their origin, it acknowledges them.
+        #[prost(message, tag = "22")]
+        HaveChunks(super::ChunkIds),
+        /// Requests offered chunks, in addition to those requested before.
+        #[prost(message, tag = "23")]
+        PullChunks(super::ChunkIds),
     }
 }
 /// Offers swarmed batches, which the receiver may pull. For their origin, it acknowledges them.
@@ -1712,6 +1718,21 @@ pub struct Have {
     /// The messages of each batch.
     #[prost(message, repeated, tag = "1")]
     pub batches: ::prost::alloc::vec::Vec<StreamRange>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChunkIds {
+    #[prost(message, repeated, tag = "1")]
+    pub chunks: ::prost::alloc::vec::Vec<ChunkId>,
+}
+/// Identifies a chunk of a large message.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChunkId {
+    #[prost(message, optional, tag = "1")]
+    pub stream: ::core::option::Option<Stream>,
+    #[prost(uint64, tag = "2")]
+    pub sequence: u64,
+    #[prost(uint32, tag = "3")]
+    pub index: u32,
 }
 /// Ends all of the sender's mutes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1936,6 +1957,10 @@ pub struct BatchHeader {
     /// nodes push it along the origin's tree.
     #[prost(bool, tag = "8")]
     pub swarm: bool,
+    /// The stream is a live feed: members skip the messages that would delay this batch by more than
+    /// about this time. Zero if it is not. Older nodes skip nothing.
+    #[prost(uint32, tag = "9")]
+    pub max_delay_ms: u32,
 }
 /// The last message that an earlier run sent in a channel. Release 0.3.0 reads it as a `Position`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -7,17 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_wire::{
-    Chunk, ChunkPull, ChunkSet, ChunksLater, ControlFrame, Features, Flood, Large, Manifest, Put, Route,
-    Sequence, StreamId, StreamRange, Supply,
+    Chunk, ChunkPull, ChunkSet, ChunksLater, ControlFrame, Extension, Features, Flood, Large, Manifest, Put,
+    Route, Sequence, StreamId, StreamRange, Supply,
 };
 
 use super::ChunkTransfers;
 use super::reassembly::{ChunkRequest, ManifestHeader, Reassembly};
 use super::upload::{TICK, is_sent_in_chunks};
 use crate::broadcast::env::Env;
-use crate::broadcast::stream::{Sources, StreamTable};
+use crate::broadcast::stream::{SERVE_TIMEOUT, Sources, StreamTable};
 use crate::context::{Context, MessageId, Timer};
 use crate::input::LinkId;
+use crate::links::Link;
 use crate::policy::Policy;
 use crate::time::Time;
 
@@ -190,7 +191,8 @@ impl ChunkTransfers {
         let Some(reassembly) = self.forwardable(env.policy, key) else {
             return;
         };
-        if !is_sent_in_chunks(reassembly.manifest().size()) || !self.uploads.has_free_slot(key, now) {
+        let is_scheduled = is_sent_in_chunks(reassembly.manifest().size()) && !reassembly.is_swarmed();
+        if !is_scheduled || !self.uploads.has_free_slot(key, now) {
             return;
         }
         let knows = |id: &LinkId| reassembly.has_source(*id) || reassembly.forwarded_to.contains(id);
@@ -240,16 +242,39 @@ impl ChunkTransfers {
 
     /// Requests the missing chunks of a message that are not assigned to a source.
     pub(crate) fn request_chunks(&mut self, env: &mut Env<'_>, now: Time, key: &MessageId) {
-        let mut nearest: Vec<(Duration, LinkId)> =
-            env.links.flooding().map(|link| (link.rtt, link.id)).collect();
-        nearest.sort_unstable();
-        let nearest: Vec<LinkId> = nearest.into_iter().map(|(_, id)| id).collect();
         // Until the manifest is verified, chunks come only from neighbors that pushed it.
         let Some(reassembly) = self.reassemblies.get_mut(key).filter(|reassembly| reassembly.verified) else {
             return;
         };
+        let is_swarmed = reassembly.is_swarmed();
+        let offers_chunks = |link: &Link| is_swarmed && link.features.contains(Features::SWARM);
+        let has_swarm =
+            env.links.flooding().any(|link| offers_chunks(link) && reassembly.has_source(link.id));
+        if has_swarm && now.since(reassembly.progress) < CHUNK_TIMEOUT {
+            return;
+        }
+        let others = env.links.flooding().filter(|link| !offers_chunks(link));
+        let mut nearest: Vec<(Duration, LinkId)> = others.map(|link| (link.rtt, link.id)).collect();
+        nearest.sort_unstable();
+        let nearest: Vec<LinkId> = nearest.into_iter().map(|(_, id)| id).collect();
         let requests = reassembly.assign_shares(now, &nearest);
         send_chunk_requests(env.cx, key, requests);
+    }
+
+    /// Returns the reassembly of a message whose chunks the swarm delivers.
+    pub(crate) fn swarmed(&self, stream: &StreamId, sequence: Sequence) -> Option<&Reassembly> {
+        self.reassemblies.get(&(stream.clone(), sequence)).filter(|reassembly| reassembly.is_swarmed())
+    }
+
+    /// Asks the sources of a swarmed message to offer it.
+    pub(crate) fn want_chunks(&mut self, env: &mut Env<'_>, now: Time, key: &MessageId) {
+        let Some(reassembly) = self.reassemblies.get_mut(key) else { return };
+        let Some(message) = StreamRange::new(key.0.clone(), key.1, key.1) else { return };
+        reassembly.note_wanted(now);
+        let want = Extension::Want(message);
+        for source in reassembly.sources() {
+            env.links.send_extension(env.cx, source, &want);
+        }
     }
 
     /// Records that the neighbor `from` has advertised the messages in `range`. If this node is reassembling
@@ -307,20 +332,30 @@ impl ChunkTransfers {
     }
 
     /// Replaces the neighbors that failed to send a large message's chunks in time. Returns whether the
-    /// reassembly has made no progress for the duration `Config::repair_limit`.
-    pub(crate) fn poll_reassembly(&mut self, env: &mut Env<'_>, now: Time, key: &MessageId) -> bool {
+    /// reassembly has made no progress for the duration `Config::repair_limit`, counted from `since` at the earliest.
+    pub(crate) fn poll_reassembly(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        key: &MessageId,
+        since: Time,
+    ) -> bool {
         let Some(reassembly) = self.reassemblies.get_mut(key) else { return false };
         if env.links.flooding().next().is_none() {
             // The limit counts only while there is a neighbor to request chunks from.
             reassembly.progress = now;
             return false;
         }
-        if now.since(reassembly.progress) >= env.cx.config.repair_limit {
+        if now.since(reassembly.progress.max(since)) >= env.cx.config.repair_limit {
             return true;
         }
         let timeout = |id| env.links.get(id).map_or(CHUNK_TIMEOUT, |link| CHUNK_TIMEOUT.max(link.rtt * 4));
         let cancellations = reassembly.time_out_sources(now, timeout);
         send_chunk_requests(env.cx, key, cancellations);
+        let patience = SERVE_TIMEOUT.min(env.cx.config.repair_limit / 4);
+        if reassembly.is_swarmed() && reassembly.unanswered_for(now) >= patience {
+            self.want_chunks(env, now, key);
+        }
         self.request_chunks(env, now, key);
         false
     }
@@ -426,7 +461,7 @@ impl ChunkTransfers {
     }
 
     /// Returns the bytes of memory that are reserved for the large messages being reassembled.
-    pub(super) fn reserved_bytes(&self) -> usize {
+    pub(crate) fn reserved_bytes(&self) -> usize {
         self.reassemblies.bytes()
     }
 }

@@ -6,8 +6,8 @@ mod upload;
 
 pub(crate) use self::download::{ManifestMatch, Reassembled, decline_chunks, is_too_large};
 use self::reassembly::Reassemblies;
-pub(crate) use self::upload::is_sent_in_chunks;
 use self::upload::{UPLOADS_MAX, UploadQueue};
+pub(crate) use self::upload::{is_sent_in_chunks, swarmed_manifest};
 use crate::config::Config;
 use crate::context::{Depth, check_bound};
 use crate::input::LinkId;

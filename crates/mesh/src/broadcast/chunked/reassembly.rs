@@ -92,6 +92,8 @@ pub(crate) struct Reassembly {
     began: Option<Time>,
     /// When the last new chunk arrived. Until the first chunk, this is when the manifest arrived.
     pub(super) progress: Time,
+    /// When the sources of a swarmed message were last asked for offers.
+    wanted: Time,
     /// Whether the message exceeds this node's size limit, so that no chunk is accepted.
     pub(super) refused: bool,
 }
@@ -102,7 +104,7 @@ impl Reassembly {
         let (sources, forwarded_to) = (Vec::new(), Vec::new());
         let assembly = Assembly::new(manifest);
         let (verified, refused, began, progress) = (false, false, None, now);
-        Self { hops, route, assembly, verified, sources, forwarded_to, began, progress, refused }
+        Self { hops, route, assembly, verified, sources, forwarded_to, began, progress, wanted: now, refused }
     }
 
     pub(crate) const fn manifest(&self) -> &Arc<Manifest> {
@@ -115,6 +117,10 @@ impl Reassembly {
 
     pub(crate) const fn route(&self) -> Route {
         self.route
+    }
+
+    pub(crate) const fn progress(&self) -> Time {
+        self.progress
     }
 
     pub(crate) const fn is_refused(&self) -> bool {
@@ -137,6 +143,32 @@ impl Reassembly {
     /// Returns whether the message is for live delivery, rather than pulled as history.
     pub(super) fn is_live(&self) -> bool {
         self.route != Route::History
+    }
+
+    /// Returns whether the swarm delivers the chunks. Only sources of earlier releases are then assigned shares.
+    pub(crate) fn is_swarmed(&self) -> bool {
+        self.verified && self.is_live() && self.manifest().is_swarmed()
+    }
+
+    /// Returns the missing chunks that no source has been asked to send as its share.
+    pub(crate) fn unassigned(&self) -> impl Iterator<Item = usize> {
+        let asked = self.sources.iter().filter(|source| source.state == SourceState::Asked);
+        self.missing().iter().filter(move |index| !asked.clone().any(|source| source.share.contains(*index)))
+    }
+
+    /// Returns the time since the last new chunk, or since the last request for offers if that is later.
+    pub(super) fn unanswered_for(&self, now: Time) -> Duration {
+        now.since(self.progress.max(self.wanted))
+    }
+
+    /// Records a request for offers, with which sources that have timed out get another chance too.
+    pub(super) fn note_wanted(&mut self, now: Time) {
+        self.wanted = now;
+        for source in &mut self.sources {
+            if matches!(source.state, SourceState::TimedOut | SourceState::Deferred) {
+                source.state = SourceState::Known;
+            }
+        }
     }
 
     /// Returns whether any chunk has arrived.

@@ -52,8 +52,13 @@ fn stalled_reassembly_times_out_after_the_configured_limit() {
     let mut lower = Lower::new();
     let (mut chunks, key, _) = begin(&mut lower);
     let limit = lower.cx.config.repair_limit;
-    assert!(!chunks.poll_reassembly(&mut lower.env(), Time::ZERO + (limit - Duration::from_millis(1)), &key));
-    assert!(chunks.poll_reassembly(&mut lower.env(), Time::ZERO + limit, &key));
+    assert!(!chunks.poll_reassembly(
+        &mut lower.env(),
+        Time::ZERO + (limit - Duration::from_millis(1)),
+        &key,
+        Time::ZERO
+    ));
+    assert!(chunks.poll_reassembly(&mut lower.env(), Time::ZERO + limit, &key, Time::ZERO));
 }
 
 #[test]

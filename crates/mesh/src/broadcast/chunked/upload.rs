@@ -9,9 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerchannel_wire::limits::{BATCH_BYTES_MAX, CHUNK_BYTES};
 use peerchannel_wire::{
-    Body, Chunk, ChunkPull, ChunkSet, ChunksLater, ControlFrame, DataFrame, Features, Large, Manifest,
-    StreamRange, Supply,
+    Batch, Body, Chunk, ChunkId, ChunkPull, ChunkSet, ChunksLater, ControlFrame, DataFrame, Features, Large,
+    Manifest, StreamRange, Supply,
 };
 
 use super::ChunkTransfers;
@@ -56,6 +57,12 @@ pub(super) const TICK: Duration = Duration::from_millis(100);
 /// Returns whether a message of this size is sent in chunks, to a few neighbors at a time.
 pub(crate) const fn is_sent_in_chunks(size: usize) -> bool {
     size > UNCHUNKED_MAX
+}
+
+/// Returns the manifest of a batch that is swarmed chunk by chunk, because it exceeds a full batch of small messages.
+pub(crate) fn swarmed_manifest(batch: &Batch) -> Option<&Manifest> {
+    let is_chunked = batch.is_swarmed() && batch.payload_bytes() > BATCH_BYTES_MAX;
+    if is_chunked { batch.manifest().map(AsRef::as_ref) } else { None }
 }
 
 /// The upload of one message to one neighbor.
@@ -114,6 +121,14 @@ impl UploadQueue {
         let now_served = may_begin(uploads, size, now);
         uploads.push(Upload { link, wanted, since: now_served.then_some(now) });
         Some(now_served)
+    }
+
+    /// Adds a chunk to those that a neighbor has requested, and starts the upload. Returns `false` if too many uploads to
+    /// that neighbor are pending.
+    fn add_chunk(&mut self, key: &MessageId, link: LinkId, index: usize, now: Time) -> bool {
+        let mut wanted = self.get_mut(key, link).map(|upload| upload.wanted.clone()).unwrap_or_default();
+        wanted.insert(index);
+        self.enqueue(key, link, wanted, CHUNK_BYTES, now).is_some()
     }
 
     /// Removes the upload of a message to a neighbor.
@@ -259,6 +274,20 @@ impl ChunkTransfers {
         }
     }
 
+    /// Sends a neighbor the chunks that its pipeline has pulled. The pipeline paces them, so they need no upload slot.
+    pub(crate) fn on_pull_chunks(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, ids: Vec<ChunkId>) {
+        for ChunkId { stream, sequence, index, .. } in ids {
+            let key = (stream, sequence);
+            if self.manifest_of(env, &key).is_none_or(|manifest| index >= manifest.chunks()) {
+                refuse_chunks(env.cx, from, &key);
+            } else if !self.uploads.add_chunk(&key, from, index, now) {
+                env.cx.overloaded("chunks for a neighbor");
+            }
+        }
+        env.cx.timers.set_by(Timer::Chunks, now + TICK);
+        self.serve_chunks(env, now, from);
+    }
+
     /// Returns the manifest frame with which this node answers a neighbor's pull of a large message. Returns
     /// `None` if the message is unavailable, or if this neighbor gets it in one frame instead of in chunks.
     pub(crate) fn manifest_frame(&self, env: &Env<'_>, to: LinkId, key: &MessageId) -> Option<Large> {
@@ -268,9 +297,12 @@ impl ChunkTransfers {
         let (hops, route) = match self.reassemblies.get(key) {
             Some(reassembly) => (reassembly.hops, reassembly.route),
             None => {
-                let retained = env.store.find(&key.0, key.1);
-                let retained =
-                    retained.filter(|retained| is_sent_in_chunks(retained.batch.payload_bytes()))?;
+                let retained = env.store.find(&key.0, key.1)?;
+                let is_pulled_in_chunks =
+                    env.links.supports(to, Features::SWARM) && swarmed_manifest(&retained.batch).is_some();
+                if !is_pulled_in_chunks && !is_sent_in_chunks(retained.batch.payload_bytes()) {
+                    return None;
+                }
                 (retained.hops, retained.route)
             }
         };

@@ -15,20 +15,20 @@ use crate::broadcast::chunked::is_sent_in_chunks;
 use crate::broadcast::env::{BroadcastEvent, Env};
 use crate::broadcast::repair::compare_with_parent;
 use crate::broadcast::stream::{BatchArrival, Evidence, FollowError, Inserted, Loss};
-use crate::broadcast::swarm::range_of;
+use crate::broadcast::swarm::Piece;
 use crate::context::Job;
 use crate::input::LinkId;
 use crate::membership::Certification;
-use crate::output::Output;
+use crate::output::{GapReason, Output};
 use crate::store::{Proof, Retained};
 use crate::time::Time;
 
 impl Broadcast {
     pub(crate) fn on_flood(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: Flood) {
         if flood.batch.is_swarmed()
-            && let Some(batch) = range_of(&flood)
+            && let Some(piece) = Piece::of_flood(&flood)
         {
-            self.downloads.on_arrival(env.links, now, from, &batch);
+            self.downloads.on_arrival(env.links, now, from, &piece);
             self.receive(env, now, from, flood);
             self.fill_pipelines(env, now);
         } else {
@@ -161,7 +161,8 @@ impl Broadcast {
                 self.streams.roll_back(&stream, (batch.first(), batch.last()), sources);
             }
             Ok(inbound) if !inbound.has_all(batch.first(), batch.last()) => {
-                inbound.flow_mut().note_arrived(&batch);
+                let position = inbound.contiguous();
+                inbound.flow_mut().note_arrived(now, &batch, position);
             }
             Err(FollowError::Full) => return self.streams.refuse_stream(env.cx, now, &stream),
             Ok(_) | Err(FollowError::Stale | FollowError::Unselected) => return,
@@ -235,7 +236,10 @@ impl Broadcast {
         {
             self.recovery.resume_streams(env, &mut recovery_parts!(self), now, std::slice::from_ref(&stream));
         }
-        let Some(deliveries) = in_order else { return self.advance(env, now, &stream) };
+        let Some(deliveries) = in_order else {
+            self.advance(env, now, &stream);
+            return self.skip_late(env, now, &stream);
+        };
         env.cx.stats.delivered += fresh;
         env.cx.outputs.deliver(deliveries);
         self.acknowledge(now, &stream);
@@ -251,6 +255,21 @@ impl Broadcast {
             self.acknowledge(now, stream);
         }
         self.recovery.detect_loss(env, &mut recovery_parts!(self), now, stream);
+    }
+
+    /// Reports the messages of a live feed as gaps that have delayed later ones for too long.
+    pub(super) fn skip_late(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
+        if !self.baseline.is_known_in(&self.streams, stream) {
+            return;
+        }
+        let inbound = self.streams.get_mut(stream).filter(|inbound| !inbound.is_suppressed());
+        let Some(before) = inbound.and_then(|inbound| inbound.flow_mut().take_live_deadline(now)) else {
+            return;
+        };
+        // Each round advances the position to a held message, or to `before`.
+        while let Some(last) = self.streams.get(stream).and_then(|inbound| inbound.hole_before(before)) {
+            self.give_up(env, now, stream, Loss { last, reason: GapReason::TimedOut });
+        }
     }
 
     /// Reports lost messages as a gap, and continues the stream after them.

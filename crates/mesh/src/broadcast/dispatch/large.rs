@@ -3,13 +3,14 @@
 //! Once complete, the message is an ordinary batch that is filtered, retained and delivered in order
 //! (docs/protocol.md section 4.14).
 
-use peerchannel_wire::{Chunk, Large, Route, Sequence, StreamId};
+use peerchannel_wire::{Chunk, ChunkId, Features, Large, Route, Sequence, StreamId, StreamRange};
 
 use super::{Broadcast, recovery_parts};
 use crate::broadcast::chunked::{ManifestMatch, Reassembled, decline_chunks, is_too_large};
 use crate::broadcast::env::{BroadcastEvent, Env};
 use crate::broadcast::repair::Advertised;
-use crate::broadcast::stream::{Evidence, FollowError, Loss};
+use crate::broadcast::stream::{Evidence, FollowError, Inbound, Loss};
+use crate::broadcast::swarm::Piece;
 use crate::context::{Job, MessageId};
 use crate::input::LinkId;
 use crate::output::{GapReason, Output};
@@ -18,8 +19,34 @@ use crate::time::Time;
 
 impl Broadcast {
     pub(crate) fn on_large(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, large: Large) {
-        let key = (large.stream.clone(), large.manifest.sequence());
+        let sequence = large.manifest.sequence();
+        if large.manifest.is_swarmed()
+            && let Some(message) = StreamRange::new(large.stream.clone(), sequence, sequence)
+        {
+            if large.manifest.is_keyed() {
+                self.opt_in_for_value(env, now, &large.stream, sequence);
+            }
+            self.downloads.on_manifest(env.links, now, from, &Piece::whole(message));
+            self.receive_manifest(env, now, from, large);
+            self.fill_pipelines(env, now);
+        } else {
+            self.receive_manifest(env, now, from, large);
+        }
+    }
 
+    /// Ends an opt-out from a stream, because every member keeps the latest values, and only one that follows the stream
+    /// pulls chunks.
+    fn opt_in_for_value(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId, sequence: Sequence) {
+        let Some(inbound) = self.streams.get(stream) else { return };
+        if inbound.was_skipped(sequence) && env.store.peek(stream, sequence).is_none() {
+            self.fetch_skipped(env, now, stream, sequence);
+        } else if inbound.is_suppressed() && self.streams.selection().includes(stream) {
+            self.recovery.resume_streams(env, &mut recovery_parts!(self), now, std::slice::from_ref(stream));
+        }
+    }
+
+    fn receive_manifest(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, large: Large) {
+        let key = (large.stream.clone(), large.manifest.sequence());
         if key.0.origin == env.cx.me.node && key.0.epoch >= env.cx.me.epoch {
             return self.reject_manifest(env, now, from, &large);
         }
@@ -48,8 +75,7 @@ impl Broadcast {
             ManifestMatch::New => {}
             ManifestMatch::Conflicting => return self.reject_manifest(env, now, from, &large),
             ManifestMatch::Duplicate => {
-                self.tree.prune_on_duplicate(env, now, from, key.0.origin, large.route);
-                self.recovery.count_duplicates(env, now, from, 1);
+                self.on_duplicate_manifest(env, now, from, &large);
                 return self.chunks.request_chunks(env, now, &key);
             }
         }
@@ -134,6 +160,7 @@ impl Broadcast {
         let Some(reassembly) = self.chunks.mark_verified(key) else { return };
         let (published_ms, refused, sources) =
             (reassembly.manifest().published_ms(), reassembly.is_refused(), reassembly.sources());
+        let is_swarmed = reassembly.is_swarmed();
         let now_ms = env.cx.wall_ms(now);
         if self
             .streams
@@ -142,38 +169,62 @@ impl Broadcast {
         {
             self.streams.roll_back(&key.0, (key.1, key.1), &sources);
         }
+        if is_swarmed && let Some(inbound) = self.streams.get_mut(&key.0) {
+            inbound.flow_mut().note_swarmed(key.1);
+        }
         if refused {
             return self.reject_too_large(env, now, key);
         }
         // The chunks are on their way, so the repair of this message can end.
         self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &key.0);
         self.chunks.request_chunks(env, now, key);
-        self.tree.forward_manifest(env, &mut self.chunks, now, key);
+        if !is_swarmed {
+            self.tree.forward_manifest(env, &mut self.chunks, now, key);
+        } else if !self.downloads.is_offered(&key.0, key.1) {
+            self.chunks.want_chunks(env, now, key);
+        }
         self.finish_large(env, now, key);
+        self.fill_pipelines(env, now);
     }
 
     pub(crate) fn on_chunk(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, chunk: Chunk) {
+        let id = ChunkId::new(chunk.stream.clone(), chunk.sequence, chunk.index as usize);
+        let Some(piece) = Piece::of_chunk(id) else { return };
+        self.downloads.on_arrival(env.links, now, from, &piece);
         let links = env.links;
         let is_unwanted =
             |link, stream: &StreamId| !self.tree.forwards() || self.tree.is_unwanted_by(links, link, stream);
-        let Some((key, route)) = self.chunks.on_chunk(env, &mut self.streams, now, from, chunk, is_unwanted)
-        else {
-            return;
-        };
-        if route == Route::History {
-            self.events.push_back(BroadcastEvent::HistoryChunk(key.0.clone()));
+        if let Some((key, route)) =
+            self.chunks.on_chunk(env, &mut self.streams, now, from, chunk, is_unwanted)
+        {
+            if route == Route::History {
+                self.events.push_back(BroadcastEvent::HistoryChunk(key.0.clone()));
+            } else if self.chunks.swarmed(&key.0, key.1).is_some() {
+                self.offer_chunk(env, &piece);
+            }
+            self.finish_large(env, now, &key);
         }
-        self.finish_large(env, now, &key);
+        self.fill_pipelines(env, now);
     }
 
     /// Handles the chunk timer: advances the uploads, and retries or abandons stalled reassemblies.
     pub(crate) fn on_chunk_timeout(&mut self, env: &mut Env<'_>, now: Time) {
         self.chunks.poll_uploads(env, now);
         for key in self.chunks.in_progress() {
-            if self.chunks.poll_reassembly(env, now, &key) {
+            self.skip_late(env, now, &key.0);
+            let inbound = self.streams.get(&key.0).filter(|_| self.chunks.swarmed(&key.0, key.1).is_some());
+            if inbound.is_some_and(|inbound| inbound.is_suppressed() || inbound.has(key.1)) {
+                // This node has opted out or skipped the message, and would pull no further chunks.
+                self.chunks.cancel_reassembly(env.cx, &mut self.streams, &key);
+                continue;
+            }
+            // The chunks of a swarmed message wait for those of earlier messages.
+            let advanced = inbound.map_or(Time::ZERO, Inbound::progress);
+            if self.chunks.poll_reassembly(env, now, &key, advanced) {
                 self.abandon(env, now, &key);
             }
         }
+        self.fill_pipelines(env, now);
         self.chunks.schedule_poll(env.cx, now);
     }
 
@@ -214,7 +265,14 @@ impl Broadcast {
     fn reject_manifest(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, large: &Large) {
         let key = (large.stream.clone(), large.manifest.sequence());
         decline_chunks(env.cx, from, &key, large.supply);
-        self.tree.prune_on_duplicate(env, now, from, large.stream.origin, large.route);
+        self.on_duplicate_manifest(env, now, from, large);
+    }
+
+    fn on_duplicate_manifest(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, large: &Large) {
+        let was_pulled = large.manifest.is_swarmed() && env.links.supports(from, Features::SWARM);
+        if !was_pulled {
+            self.tree.prune_on_duplicate(env, now, from, large.stream.origin, large.route);
+        }
         self.recovery.count_duplicates(env, now, from, 1);
     }
 

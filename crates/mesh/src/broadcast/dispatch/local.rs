@@ -28,14 +28,14 @@ impl Broadcast {
     }
 
     /// Retains a batch that this node has published, and sends it on this node's current route or to the swarm.
-    /// `confirmed` is the channel's last message that has left the publish window.
+    /// `required` is the position that a neighbor needs to be seeded the batch.
     pub(crate) fn send_own(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
         channel: &ChannelName,
         batch: Arc<Batch>,
-        confirmed: Sequence,
+        required: Sequence,
     ) -> Flood {
         self.streams.record_sent(channel, batch.last());
         let (stream, route) = (env.cx.own_stream(channel), self.tree.own_route(env, now));
@@ -43,7 +43,7 @@ impl Broadcast {
         self.recovery.note_activity(env, now);
         let flood = Flood { stream, hops: 0, route, batch };
         if flood.batch.is_swarmed() {
-            self.seed_own(env, now, &flood, confirmed);
+            self.seed_own(env, now, &flood, required);
         } else {
             self.tree.forward(env, &self.streams, &mut self.chunks, now, &flood, &[]);
         }

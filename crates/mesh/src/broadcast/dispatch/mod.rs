@@ -51,6 +51,7 @@ macro_rules! recovery_parts {
             chunks: &mut $owner.chunks,
             tree: &mut $owner.tree,
             downloads: &$owner.downloads,
+            seeding: &$owner.seeding,
             events: &mut $owner.events,
         }
     };

@@ -1,12 +1,14 @@
-//! The methods of `Broadcast` that seed, offer and pull swarmed batches.
+//! The methods of `Broadcast` that seed, offer and pull swarmed batches and chunks.
 
-use peerchannel_wire::{Flood, Route, Sequence, StreamId, StreamRange};
+use peerchannel_wire::{ChunkId, Flood, Route, Sequence, StreamId, StreamRange};
 
 use super::{Broadcast, recovery_parts};
+use crate::broadcast::chunked::swarmed_manifest;
 use crate::broadcast::env::Env;
 use crate::broadcast::repair::Advertised;
-use crate::broadcast::swarm::{offer, offer_retained, range_of};
+use crate::broadcast::swarm::{Piece, offer, offer_retained, saves_power};
 use crate::input::LinkId;
+use crate::links::Link;
 use crate::time::Time;
 
 impl Broadcast {
@@ -16,11 +18,10 @@ impl Broadcast {
     }
 
     /// Seeds a batch that this node has published and retained.
-    pub(super) fn seed_own(&mut self, env: &mut Env<'_>, now: Time, flood: &Flood, confirmed: Sequence) {
-        let Some(batch) = range_of(flood) else { return };
+    pub(super) fn seed_own(&mut self, env: &mut Env<'_>, now: Time, flood: &Flood, required: Sequence) {
         env.cx.stats.batches_striped += 1;
         self.tree.forward_swarmed(env, &mut self.chunks, now, flood, &[]);
-        self.seeding.add(batch, confirmed);
+        self.seeding.add(now, flood, required);
         self.seeding.seed(env, &self.streams, now, &mut self.events);
     }
 
@@ -30,24 +31,30 @@ impl Broadcast {
         self.seeding.seed(env, &self.streams, now, &mut self.events);
     }
 
-    pub(crate) fn on_have(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, batches: &[StreamRange]) {
-        for batch in batches {
-            if env.cx.is_own(batch.stream()) {
-                self.seeding.on_acknowledged(env.links, &self.streams, now, from, Some(batch));
+    pub(crate) fn on_have(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, batches: Vec<StreamRange>) {
+        self.on_offers(env, now, from, batches.into_iter().map(Piece::whole));
+    }
+
+    pub(crate) fn on_have_chunks(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, ids: Vec<ChunkId>) {
+        self.on_offers(env, now, from, ids.into_iter().filter_map(Piece::of_chunk));
+    }
+
+    fn on_offers(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, pieces: impl Iterator<Item = Piece>) {
+        for piece in pieces {
+            let stream = piece.batch.stream();
+            if env.cx.is_own(stream) {
+                self.seeding.on_acknowledged(env.links, &self.streams, now, from, Some(&piece));
             } else {
-                let offered = Advertised::offered(batch.first(), batch.last());
-                self.recovery.note_source(
-                    env,
-                    &mut recovery_parts!(self),
-                    now,
-                    from,
-                    batch.stream(),
-                    offered,
-                );
-                self.downloads.on_offer(env, &self.streams, from, batch);
+                let offered = Advertised::offered(piece.batch.first(), piece.batch.last());
+                self.recovery.note_source(env, &mut recovery_parts!(self), now, from, stream, offered);
+                self.downloads.on_offer(env, &self.streams, now, from, &piece);
             }
         }
         self.fill_pipelines(env, now);
+    }
+
+    pub(crate) fn on_pull_chunks(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, ids: Vec<ChunkId>) {
+        self.chunks.on_pull_chunks(env, now, from, ids);
     }
 
     pub(crate) fn on_want(&self, env: &mut Env<'_>, from: LinkId, messages: &StreamRange) {
@@ -65,13 +72,47 @@ impl Broadcast {
         sources: &[LinkId],
     ) -> bool {
         let children = self.tree.forward_swarmed(env, &mut self.chunks, now, flood, sources);
+        let Some(piece) = Piece::of_flood(flood) else { return !children.is_empty() };
+        // The sources of a large message may have only some of its chunks.
+        let holders = if swarmed_manifest(&flood.batch).is_some() { &[] } else { sources };
         let links = env.links;
-        let has_opted_out = |link| self.tree.is_unwanted_by(links, link, &flood.stream);
-        offer(env, &self.streams, &self.downloads, flood, sources, &children, has_opted_out);
-        if let Some(batch) = range_of(flood) {
-            self.downloads.on_accepted(&batch);
+        let uploads = self.uploads(env);
+        let recipients = |link: &Link| {
+            if link.peer == flood.stream.origin {
+                return holders.contains(&link.id);
+            }
+            // A low-power or intermittent node offers it only to its children, which may have no other path.
+            let is_served = (uploads && !saves_power(link)) || children.contains(&link.id);
+            // A neighbor that has opted out would take an offer for a position, and skip the batch.
+            is_served
+                && !holders.contains(&link.id)
+                && !self.tree.is_unwanted_by(links, link.id, &flood.stream)
+        };
+        // An offer of a filtered batch would keep a neighbor from pulling a complete copy.
+        if flood.batch.is_complete() {
+            offer(env, &self.downloads, &piece, recipients);
         }
+        self.downloads.on_accepted(&piece.batch);
         !children.is_empty()
+    }
+
+    /// Offers a new chunk of a swarmed message to the neighbors, and acknowledges it to the publisher.
+    pub(super) fn offer_chunk(&self, env: &mut Env<'_>, piece: &Piece) {
+        let stream = piece.batch.stream();
+        let is_forwardable =
+            self.chunks.forwardable(env.policy, &(stream.clone(), piece.batch.first())).is_some();
+        let uploads = is_forwardable && self.uploads(env);
+        let links = env.links;
+        let recipients = |link: &Link| {
+            link.peer == stream.origin
+                || (uploads && !saves_power(link) && !self.tree.is_unwanted_by(links, link.id, stream))
+        };
+        offer(env, &self.downloads, piece, recipients);
+    }
+
+    /// Returns whether this node shares in the upload of swarmed pieces.
+    fn uploads(&self, env: &Env<'_>) -> bool {
+        !env.cx.config.intermittent && self.streams.selection().has_all()
     }
 
     /// Returns the neighbor that a node tells when it opts out of a swarmed stream: its tree parent, which cannot opt out itself.
@@ -88,6 +129,6 @@ impl Broadcast {
 
     pub(super) fn fill_pipelines(&mut self, env: &mut Env<'_>, now: Time) {
         self.seeding.seed(env, &self.streams, now, &mut self.events);
-        self.downloads.pull(env, &self.streams, &self.baseline, now);
+        self.downloads.pull(env, &self.streams, &self.chunks, &self.baseline, now);
     }
 }

@@ -13,6 +13,7 @@ impl Broadcast {
     /// Handles a stream's repair timer by continuing to recover the stream's missing messages. Reports a gap
     /// if they cannot be recovered.
     pub(crate) fn on_repair_timeout(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
+        self.skip_late(env, now, stream);
         if let Some(loss) = self.recovery.poll_repair(env, &mut recovery_parts!(self), now, stream) {
             self.give_up(env, now, stream, loss);
         }

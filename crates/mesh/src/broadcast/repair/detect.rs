@@ -182,6 +182,14 @@ impl LossRecovery {
                 inbound.end_repair();
                 env.cx.timers.cancel(&Timer::Repair(stream.clone()));
             }
+            // The source may have disappeared while earlier messages were missing.
+            if let Some(next) = next
+                && inbound.take_orphaned()
+                && inbound.repair().is_none()
+            {
+                inbound.begin_repair(next, now);
+                env.cx.timers.set(Timer::Repair(stream.clone()), now + REPAIR_MAX);
+            }
             return;
         };
         inbound.begin_waiting(now);
@@ -192,7 +200,8 @@ impl LossRecovery {
             (false, true) => PULL_TIMEOUT_MIN,
             (false, false) => REPAIR_MAX,
         };
-        let timeout = (self.reorder_delay * 3 / 2).clamp(REPAIR_MIN, longest);
+        let timeout =
+            (self.reorder_delay * 3 / 2).max(parts.downloads.queue_time() / 2).clamp(REPAIR_MIN, longest);
         match inbound.repair_mut() {
             Some(repair) if repair.missing() == missing => {
                 if is_hole && repair.asked().is_none() {

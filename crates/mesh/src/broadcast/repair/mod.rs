@@ -25,7 +25,7 @@ use crate::broadcast::baseline::JoinBaseline;
 use crate::broadcast::chunked::ChunkTransfers;
 use crate::broadcast::env::BroadcastEvent;
 use crate::broadcast::stream::StreamTable;
-use crate::broadcast::swarm::Downloads;
+use crate::broadcast::swarm::{Downloads, Seeding};
 use crate::broadcast::tree::Plumtree;
 use crate::context::{Depth, TokenBucket, check_bound};
 use crate::input::LinkId;
@@ -50,6 +50,7 @@ pub(crate) struct RecoveryParts<'a> {
     pub(crate) chunks: &'a mut ChunkTransfers,
     pub(crate) tree: &'a mut Plumtree,
     pub(crate) downloads: &'a Downloads,
+    pub(crate) seeding: &'a Seeding,
     pub(crate) events: &'a mut VecDeque<BroadcastEvent>,
 }
 

@@ -8,6 +8,7 @@ use peerchannel_wire::{Body, ControlFrame, DataFrame, Flood, Sequence, StreamRan
 
 use super::{LossRecovery, RecoveryParts};
 use crate::broadcast::env::Env;
+use crate::broadcast::swarm::offer_run;
 use crate::context::Timer;
 use crate::input::LinkId;
 use crate::links::{Level, Link};
@@ -104,6 +105,8 @@ impl LossRecovery {
                 return;
             };
             let rest = self.serve_one(env, parts, now, to, &range, &mut budget);
+            // A neighbor that pulls a range may not know yet that it is swarmed.
+            let rest = rest.and_then(|rest| offer_run(env, parts.seeding, to, rest));
             if let Some(rest) = rest
                 && let Some(link) = env.links.get(to)
             {

@@ -21,6 +21,7 @@ fn after_first_pull(test: impl FnOnce(&mut LossRecovery, &mut Env<'_>, &mut Reco
         chunks: &mut ChunkTransfers::default(),
         tree: &mut Plumtree::default(),
         downloads: &Downloads::default(),
+        seeding: &Seeding::default(),
         events: &mut VecDeque::new(),
     };
     parts.baseline.fix_baseline(&mut lower.cx);

@@ -7,6 +7,7 @@ use peerchannel_wire::limits::{BATCH_BYTES_MAX, SEQUENCE_MAX};
 use peerchannel_wire::{Batch, Sequence};
 
 use super::backlog::{Backlog, TRIAL_DELAY};
+use super::live::{LiveFeed, live_wait};
 use crate::time::Time;
 
 /// Size threshold in bytes for deciding whether to pull the newest missing messages of an active stream.
@@ -45,12 +46,16 @@ pub(crate) struct Flow {
     awaited: Option<(Sequence, Time)>,
     /// The last message that may be in a swarmed batch. It is the greatest sequence while the newest batch is swarmed.
     swarmed: Sequence,
-    /// The last message of the newest batch that has arrived.
+    /// The last message of the newest batch or swarmed manifest that has arrived.
     newest: Sequence,
+    /// The last message of the newest batch that has arrived completely.
+    newest_whole: Sequence,
     /// The highest sequence number that has arrived in this stream. Once the stream has used the bulk lane,
     /// messages on other lanes no longer update this field, because they can overtake those on the bulk lane.
     arrived_through: Sequence,
     has_bulk: bool,
+    /// The deadlines, while the newest batch is of a live feed.
+    live: Option<Box<LiveFeed>>,
 }
 
 impl Flow {
@@ -61,23 +66,53 @@ impl Flow {
     }
 
     /// Records that an authentic batch has arrived, even if this node has to drop it for lack of memory.
-    pub(crate) fn note_arrived(&mut self, batch: &Batch) {
+    /// `position` is the stream's.
+    pub(crate) fn note_arrived(&mut self, now: Time, batch: &Batch, position: Sequence) {
+        if batch.last() > self.newest_whole {
+            self.newest_whole = batch.last();
+            match live_wait(batch) {
+                Some(wait) => {
+                    let live = self.live.get_or_insert_default();
+                    live.set_wait(wait);
+                    if batch.first() > position.next() {
+                        live.note_early(now, batch.first());
+                    }
+                }
+                None => self.live = None,
+            }
+        }
         let is_bulk = batch.is_bulk();
         self.has_bulk |= is_bulk;
         // Small messages overtake those on the bulk lane.
         if is_bulk || !self.has_bulk {
             self.arrived_through = self.arrived_through.max(batch.last());
         }
-        if batch.last() > self.newest {
+        if batch.is_swarmed() {
+            self.note_swarmed(batch.last());
+        } else if batch.last() > self.newest {
             self.newest = batch.last();
-            self.swarmed = if batch.is_swarmed() {
-                Sequence::new(SEQUENCE_MAX).unwrap_or_default()
-            } else {
-                self.swarmed.min(batch.first().previous())
-            };
-        } else if batch.is_swarmed() {
-            self.swarmed = self.swarmed.max(batch.last());
+            self.swarmed = self.swarmed.min(batch.first().previous());
         }
+    }
+
+    /// Records that an authentic swarmed batch or manifest has arrived, which ends with the message `last`.
+    pub(crate) fn note_swarmed(&mut self, last: Sequence) {
+        if last > self.newest {
+            self.newest = last;
+            self.swarmed = Sequence::new(SEQUENCE_MAX).unwrap_or_default();
+        } else {
+            self.swarmed = self.swarmed.max(last);
+        }
+    }
+
+    /// Returns the message of a live feed before which nothing is awaited any more, if a deadline has just passed.
+    pub(crate) fn take_live_deadline(&mut self, now: Time) -> Option<Sequence> {
+        self.live.as_mut()?.take_due(now)
+    }
+
+    /// Returns how long a missing message may delay later ones, if the stream is a live feed.
+    pub(crate) fn live_wait(&self) -> Option<Duration> {
+        self.live.as_ref().map(|live| live.wait())
     }
 
     /// Returns whether a message later than `missing` has already arrived. The tree parent pushes messages in

@@ -71,6 +71,8 @@ pub(crate) struct Inbound {
     /// The stream's position. Every message up to this sequence was delivered, is history, or was reported as
     /// a gap.
     pub(super) contiguous: Sequence,
+    /// The last message that only a lost neighbor had advertised, until its loss is reported.
+    orphaned: Sequence,
     /// The sequence number after which every message has arrived, up to the stream's position (`contiguous`).
     /// Earlier messages may have been skipped or lost.
     pub(super) gapless_after: Sequence,
@@ -128,6 +130,7 @@ impl Inbound {
     pub(super) fn new(baseline: Sequence, now: Time) -> Self {
         Self {
             contiguous: baseline,
+            orphaned: Sequence::ZERO,
             gapless_after: baseline,
             held: BTreeMap::new(),
             held_bytes: 0,
@@ -221,6 +224,11 @@ impl Inbound {
 
     pub(crate) fn begin_repair(&mut self, missing: Sequence, now: Time) {
         self.repair = Some(Box::new(Repair::new(missing, now)));
+    }
+
+    /// Returns whether messages after the stream's position were advertised only by a lost neighbor, and forgets them.
+    pub(crate) fn take_orphaned(&mut self) -> bool {
+        std::mem::take(&mut self.orphaned) > self.contiguous
     }
 
     pub(crate) fn end_repair(&mut self) {
@@ -386,6 +394,12 @@ impl Inbound {
         ranges
     }
 
+    /// Returns the last of the consecutive messages after the stream's position that are not held and precede `before`.
+    pub(crate) fn hole_before(&self, before: Sequence) -> Option<Sequence> {
+        let end = self.held.first_key_value().map_or(before, |(held, _)| before.min(*held)).previous();
+        (end > self.contiguous).then_some(end)
+    }
+
     /// Returns the last sequence of the missing range that directly follows the stream's position, or `None`
     /// if the next message is not missing.
     pub(crate) fn first_gap_end(&self) -> Option<Sequence> {
@@ -420,7 +434,11 @@ impl Inbound {
     }
 
     pub(super) fn remove_link(&mut self, link: LinkId) {
+        let known = self.known_through();
         self.sources.remove(link);
+        if self.repair.is_some() && known > self.known_through() {
+            self.orphaned = self.orphaned.max(known);
+        }
         self.remove_suppressor(link);
         for (_, sources) in self.verifying.values_mut() {
             sources.retain(|source| *source != link);

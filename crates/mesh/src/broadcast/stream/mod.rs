@@ -10,6 +10,7 @@ mod expiry;
 mod floor;
 mod flow;
 mod inbound;
+mod live;
 mod local;
 mod open_pulls;
 mod positions;
@@ -27,6 +28,7 @@ pub(crate) use self::expiry::{
     ENDED_STREAM_LIFETIME, ENDED_STREAM_LIFETIME_CROWDED, has_ended, is_active, is_verifiable,
 };
 pub(crate) use self::inbound::Inbound;
+pub(crate) use self::live::live_wait;
 pub(crate) use self::open_pulls::SERVE_TIMEOUT;
 pub(crate) use self::positions::{COMPARED_AFTER_END, Positions};
 pub(crate) use self::repair::{Loss, PULL_TIMEOUT_MIN, Repair};

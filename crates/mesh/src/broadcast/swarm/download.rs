@@ -1,29 +1,28 @@
-//! The receiving side of the swarm: the batches that neighbors have offered, and the pulls for them.
+//! The receiving side of the swarm, which decides what to pull from whom.
 //!
-//! A link with room in its pipeline pulls the oldest batch that it has offered, unless this node has that batch or
+//! A link with room in its pipeline pulls the oldest piece that it has offered, unless this node has that piece or
 //! expects it on another link. The streams of a link take turns.
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 use peerchannel_wire::limits::BATCH_MESSAGES_MAX;
-use peerchannel_wire::{ControlFrame, Sequence, StreamId, StreamRange};
+use peerchannel_wire::{Sequence, StreamId, StreamRange};
 
+use super::offers::{Offer, Offers, StreamOffers};
+use super::piece::send_pulls;
 use super::pipeline::{Latency, Pipeline};
-use super::schedule_check;
+use super::{Piece, schedule_check};
 use crate::broadcast::baseline::JoinBaseline;
+use crate::broadcast::chunked::ChunkTransfers;
 use crate::broadcast::env::Env;
 use crate::broadcast::stream::{Inbound, StreamTable};
-use crate::context::{Depth, check_bound};
+use crate::context::Depth;
 use crate::input::LinkId;
 use crate::links::{Links, PerLink};
 use crate::time::Time;
 
-/// Maximum number of offers that are stored for one neighbor: the default retention in the smallest full batches.
-/// Repair finds the batches of further ones.
-const OFFERS_MAX: usize = 4096;
-
-/// The offers of all neighbors, and the batches that this node is pulling from them.
+/// The offers of all neighbors, and the pieces that this node is pulling from them.
 #[derive(Debug, Default)]
 pub(crate) struct Downloads {
     sources: PerLink<Source>,
@@ -32,12 +31,7 @@ pub(crate) struct Downloads {
 
 #[derive(Debug, Default)]
 struct Source {
-    /// The first and the last message of each batch that is offered and has not been pulled here.
-    offers: BTreeMap<StreamId, BTreeMap<Sequence, Sequence>>,
-    // Invariant: the number of batches in `offers`.
-    offered: usize,
-    /// The stream of the last pull.
-    turn: Option<StreamId>,
+    offers: Offers,
     pipeline: Pipeline,
 }
 
@@ -47,38 +41,38 @@ impl Downloads {
         &mut self,
         env: &mut Env<'_>,
         streams: &StreamTable,
+        now: Time,
         from: LinkId,
-        batch: &StreamRange,
+        piece: &Piece,
     ) {
         let Some(link) = env.links.get(from) else { return };
+        let batch = &piece.batch;
         let is_batch = batch.last().get() - batch.first().get() < BATCH_MESSAGES_MAX as u64;
         // The neighbor is no source of a stream that this node refuses.
         let inbound = streams.get(batch.stream()).filter(|inbound| inbound.sources().has(from, batch.last()));
-        let is_needed = inbound.is_some_and(|inbound| lacks(inbound, batch.first(), batch.last()));
-        if !is_batch || !is_needed {
-            return;
-        }
-        let source = self.sources.of_mut(link);
-        if source.offered >= OFFERS_MAX {
-            return env.cx.overloaded("offers of a neighbor");
-        }
-        let offers = source.offers.entry(batch.stream().clone()).or_default();
-        if offers.insert(batch.first(), batch.last()).is_none() {
-            source.offered += 1;
+        let is_needed = inbound.is_some_and(|inbound| !inbound.is_suppressed() && !inbound.has(batch.last()));
+        if is_batch && is_needed && !self.sources.of_mut(link).offers.insert(now, piece) {
+            env.cx.overloaded("offers of a neighbor");
         }
     }
 
-    /// Records that a batch has arrived on a link.
-    pub(crate) fn on_arrival(&mut self, links: &Links, now: Time, from: LinkId, batch: &StreamRange) {
+    /// Records that a batch or a chunk has arrived on a link.
+    pub(crate) fn on_arrival(&mut self, links: &Links, now: Time, from: LinkId, piece: &Piece) {
         let Some(link) = links.get(from) else { return };
         let pipeline = &mut self.sources.of_mut(link).pipeline;
-        pipeline.complete(now, link.rtt, &mut self.latency, |pulled| pulled == batch);
+        pipeline.complete(now, link.rtt, &mut self.latency, |pulled| pulled == piece);
+    }
+
+    /// Records that the manifest of a large message has arrived on a link. It is too small to tell the link's rate.
+    pub(crate) fn on_manifest(&mut self, links: &Links, now: Time, from: LinkId, message: &Piece) {
+        let Some(link) = links.get(from) else { return };
+        self.sources.of_mut(link).pipeline.remove_through(now, |pulled| pulled == message);
     }
 
     /// Drops all offers of a batch that this node has accepted.
     pub(crate) fn on_accepted(&mut self, batch: &StreamRange) {
         for source in self.sources.values_mut() {
-            source.remove_offer(batch);
+            source.offers.remove(batch);
         }
     }
 
@@ -87,10 +81,10 @@ impl Downloads {
     pub(crate) fn on_gone(&mut self, links: &Links, from: LinkId, range: &StreamRange) {
         let Some(link) = links.get(from) else { return };
         let is_gone =
-            |batch: &StreamRange| batch.first() == range.first() && batch.stream() == range.stream();
+            |piece: &Piece| piece.batch.first() == range.first() && piece.batch.stream() == range.stream();
         let source = self.sources.of_mut(link);
         if source.pipeline.cancel(is_gone) {
-            source.offered -= source.offers.remove(range.stream()).map_or(0, |offers| offers.len());
+            source.offers.remove_stream(range.stream());
         }
     }
 
@@ -99,25 +93,35 @@ impl Downloads {
         &mut self,
         env: &mut Env<'_>,
         streams: &StreamTable,
+        chunks: &ChunkTransfers,
         baseline: &JoinBaseline,
         now: Time,
     ) {
-        let room = env.cx.config.hold_back_bytes.saturating_sub(streams.held_bytes());
+        let capacity = env.cx.config.hold_back_bytes;
+        // Large messages that are not next in order must leave memory for those that are.
+        let is_crowded = chunks.reserved_bytes() > capacity / 2;
+        let used = streams.held_bytes() + chunks.reserved_bytes();
+        let room = if is_crowded { 0 } else { capacity.saturating_sub(used) };
         for link in env.links.flooding() {
             let mut pulls = Vec::new();
-            while self.sources.of(link).offered > 0 && self.sources.of(link).pipeline.has_room(now, link.rtt)
+            while !self.sources.of(link).offers.is_empty()
+                && self.sources.of(link).pipeline.has_room(now, link.rtt)
             {
-                self.sources.of_mut(link).drop_outdated(streams);
-                let is_known = |stream: &StreamId| baseline.is_known_in(streams, stream);
-                let next = self.sources.of(link).in_turn().filter(|(stream, _)| is_known(stream)).find_map(
-                    |(stream, offers)| self.oldest_to_pull(streams.get(stream)?, stream, offers, room),
+                self.sources.of_mut(link).offers.drop_outdated(streams);
+                let in_turn = self.sources.of(link).offers.in_turn();
+                let next = in_turn.filter(|(stream, _)| baseline.is_known_in(streams, stream)).find_map(
+                    |(stream, offers)| {
+                        self.oldest_to_pull(streams.get(stream)?, chunks, now, stream, offers, room)
+                    },
                 );
-                let Some(batch) = next else { break };
-                self.sources.of_mut(link).begin_pull(now, &batch);
-                pulls.push(batch);
+                let Some(piece) = next else { break };
+                let source = self.sources.of_mut(link);
+                source.offers.note_pulled(&piece);
+                source.pipeline.push(now, piece.clone());
+                pulls.push(piece);
             }
             if !pulls.is_empty() {
-                env.cx.send_control(link.id, ControlFrame::Pull(pulls));
+                send_pulls(env, link.id, &pulls);
                 schedule_check(env.cx, now);
             }
         }
@@ -127,23 +131,42 @@ impl Downloads {
     fn oldest_to_pull(
         &self,
         inbound: &Inbound,
+        chunks: &ChunkTransfers,
+        now: Time,
         stream: &StreamId,
-        offers: &BTreeMap<Sequence, Sequence>,
+        offers: &StreamOffers,
         room: usize,
-    ) -> Option<StreamRange> {
-        let mut expected: Vec<Sequence> = self.expected(stream).map(StreamRange::first).collect();
-        expected.sort_unstable();
-        let (&first, &last) = offers.iter().find(|(first, last)| {
-            expected.binary_search(first).is_err() && lacks(inbound, **first, **last)
+    ) -> Option<Piece> {
+        let expected: BTreeSet<(Sequence, Option<usize>)> =
+            self.expected(stream).map(|piece| (piece.batch.first(), piece.chunk)).collect();
+        let is_stale = |since: Time| inbound.flow().live_wait().is_some_and(|wait| now.since(since) > wait);
+        let is_outdated = |offer: &Offer| is_stale(offer.since()) && offer.last() < inbound.known_through();
+        let (first, last, chunk) = offers.iter().find_map(|(&first, offer)| {
+            let chunk = if lacks(inbound, first, offer.last()) {
+                if !offer.is_batch_open() || is_outdated(offer) || expected.contains(&(first, None)) {
+                    return None;
+                }
+                None
+            } else {
+                let reassembly = chunks.swarmed(stream, first)?;
+                // A large message of a live feed is finished while its chunks keep arriving, however long that takes.
+                if is_outdated(offer) && is_stale(reassembly.progress()) {
+                    return None;
+                }
+                let is_open =
+                    |index: &usize| offer.is_chunk_open(*index) && !expected.contains(&(first, Some(*index)));
+                Some(reassembly.unassigned().find(is_open)?)
+            };
+            Some((first, offer.last(), chunk))
         })?;
-        // Half of the space is left for the batches in flight.
-        if first > inbound.contiguous().next() && !inbound.may_hold(room / 2, room) {
+        // A chunk has its memory already. Half of the space is left for the batches in flight.
+        if chunk.is_none() && first > inbound.contiguous().next() && !inbound.may_hold(room / 2, room) {
             return None;
         }
-        StreamRange::new(stream.clone(), first, last)
+        Some(Piece { batch: StreamRange::new(stream.clone(), first, last)?, chunk })
     }
 
-    /// Stops expecting the batches of links that have stalled, so that other links pull them.
+    /// Stops expecting the pieces of links that have stalled, so that other links pull them.
     pub(crate) fn check_progress(&mut self, env: &mut Env<'_>, now: Time) {
         let timeout = self.latency.timeout() * env.cx.health.factor(now);
         for source in self.sources.values_mut() {
@@ -162,31 +185,42 @@ impl Downloads {
         stream: &StreamId,
         missing: Sequence,
     ) -> Option<Sequence> {
-        let pulled = self.expected(stream).filter(|batch| batch.last() >= missing).map(StreamRange::first);
+        let pulled = self.expected(stream).map(|piece| &piece.batch).filter(|batch| batch.last() >= missing);
         let working = self.sources.values().filter(|source| !source.pipeline.is_stalled());
         let offered = working.filter_map(|source| {
-            let mut offers = source.offers.get(stream)?.iter();
-            let (first, _) =
-                offers.find(|(first, last)| **last >= missing && lacks(inbound, **first, **last))?;
+            let (first, _) = source.offers.of_stream(stream)?.iter().find(|(first, offer)| {
+                offer.is_batch_open() && offer.last() >= missing && lacks(inbound, **first, offer.last())
+            })?;
             Some(*first)
         });
-        pulled.chain(offered).min().map(|first| first.max(missing))
+        pulled.map(StreamRange::first).chain(offered).min().map(|first| first.max(missing))
     }
 
-    pub(super) fn was_offered_by(&self, link: LinkId, batch: &StreamRange) -> bool {
-        let offers = self.sources.by_id(link).offers.get(batch.stream());
-        offers.is_some_and(|offers| offers.contains_key(&batch.first()))
+    /// Returns the time that pieces currently spend in the pipelines, which other messages may be late by.
+    pub(crate) fn queue_time(&self) -> Duration {
+        let is_pulling = self.sources.values().any(|source| !source.pipeline.is_empty());
+        if is_pulling { self.latency.smoothed() } else { Duration::ZERO }
     }
 
-    fn expected(&self, stream: &StreamId) -> impl Iterator<Item = &StreamRange> {
+    /// Returns whether any neighbor has offered any part of a large message.
+    pub(crate) fn is_offered(&self, stream: &StreamId, sequence: Sequence) -> bool {
+        let mut offers = self.sources.values().filter_map(|source| source.offers.of_stream(stream));
+        offers.any(|offers| offers.contains_key(&sequence))
+    }
+
+    pub(super) fn was_offered_by(&self, link: LinkId, piece: &Piece) -> bool {
+        self.sources.by_id(link).offers.contains(piece)
+    }
+
+    fn expected(&self, stream: &StreamId) -> impl Iterator<Item = &Piece> {
         let all = self.sources.values().flat_map(|source| source.pipeline.expected());
-        all.filter(move |batch| batch.stream() == stream)
+        all.filter(move |piece| piece.batch.stream() == stream)
     }
 
     /// Frees the offers that idle links still hold.
     pub(crate) fn expire(&mut self, streams: &StreamTable) {
         for source in self.sources.values_mut() {
-            source.drop_outdated(streams);
+            source.offers.drop_outdated(streams);
         }
     }
 
@@ -197,7 +231,7 @@ impl Downloads {
     /// Panics in a debug build if an invariant does not hold.
     pub(crate) fn check(&self, links: &Links, depth: Depth) {
         for source in self.sources.values() {
-            check_bound("offers", source.offered, OFFERS_MAX);
+            source.offers.check();
         }
         if depth == Depth::Full {
             self.sources.check(links);
@@ -205,44 +239,7 @@ impl Downloads {
     }
 }
 
-impl Source {
-    /// Returns the offers of each stream, beginning after the stream that was pulled last.
-    fn in_turn(&self) -> impl Iterator<Item = (&StreamId, &BTreeMap<Sequence, Sequence>)> {
-        let after = self.turn.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-        let later = self.offers.range::<StreamId, _>((after, Bound::Unbounded));
-        later.chain(&self.offers).take(self.offers.len())
-    }
-
-    fn remove_offer(&mut self, batch: &StreamRange) {
-        if self.offers.get_mut(batch.stream()).and_then(|offers| offers.remove(&batch.first())).is_some() {
-            self.offered -= 1;
-        }
-    }
-
-    fn begin_pull(&mut self, now: Time, batch: &StreamRange) {
-        self.remove_offer(batch);
-        self.turn = Some(batch.stream().clone());
-        self.pipeline.push(now, batch.clone());
-    }
-
-    /// Drops the offers of batches that are behind their stream's position, and those of streams that this node does not want.
-    fn drop_outdated(&mut self, streams: &StreamTable) {
-        self.offers.retain(|stream, offers| {
-            let before = offers.len();
-            match streams.get(stream).filter(|inbound| !inbound.is_suppressed()) {
-                Some(inbound) => {
-                    while offers.first_key_value().is_some_and(|(_, last)| *last <= inbound.contiguous()) {
-                        offers.pop_first();
-                    }
-                }
-                None => offers.clear(),
-            }
-            self.offered -= before - offers.len();
-            !offers.is_empty()
-        });
-    }
-}
-
+/// Returns whether this node has neither a batch nor its manifest.
 fn lacks(inbound: &Inbound, first: Sequence, last: Sequence) -> bool {
     // Repair fetches the messages that a filter has withheld from a batch.
     !inbound.is_suppressed() && !inbound.is_verifying(first) && !inbound.has(last)

@@ -1,85 +1,91 @@
-//! The batches that are in flight on one link, and the limit on their number.
+//! The pieces that are in flight on one link, and the limit on their number.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use peerchannel_wire::StreamRange;
-
+use super::Piece;
 use crate::context::MovingSum;
 use crate::time::Time;
 
-/// Maximum number of batches in flight on a link. With full batches that is 4 MiB, QUIC's largest stream window.
+/// Maximum number of pieces in flight on a link. With full batches that is 4 MiB, QUIC's largest stream window.
 const DEPTH_MAX: usize = 64;
 
-/// Time for which a batch may wait behind others on its link, in addition to two round trips (measured: `cargo
+/// Time for which a piece may wait behind others on its link, in addition to two round trips (measured: `cargo
 /// xtask bench lines --simulated`).
 const QUEUE_TIME: Duration = Duration::from_millis(200);
 
-/// The weight of one batch in [`Pipeline::delivered`], which keeps fractions of a batch.
-const BATCH: u64 = 1024;
+/// The weight of one piece in [`Deliveries`], which keeps fractions of a piece.
+const PIECE: u64 = 1024;
 
-/// The batches that one link is to carry, oldest first.
+/// The pieces that one link is to carry, oldest first.
 ///
-/// A pipeline holds as many batches as the link has delivered within [`QUEUE_TIME`] and two round trips, and at
-/// least one. It therefore doubles in every round trip while batches arrive sooner, and shrinks when they queue up.
+/// A pipeline holds as many pieces as the link has delivered within [`QUEUE_TIME`] and two round trips, and at
+/// least one. It therefore doubles in every round trip while pieces arrive sooner, and shrinks when they queue up.
 #[derive(Debug, Default)]
 pub(super) struct Pipeline {
-    /// Each batch with the time at which it entered the pipeline.
-    pending: VecDeque<(StreamRange, Time)>,
-    delivered: MovingSum,
-    /// When a batch was last delivered, or entered the empty pipeline.
+    /// Each piece with the time at which it entered the pipeline.
+    pending: VecDeque<(Piece, Time)>,
+    delivered: Deliveries,
+    /// When a piece was last delivered, or entered the empty pipeline.
     progress: Time,
-    /// Whether the pending batches are overdue. The link then gets no others until it delivers one.
+    /// Whether the pending pieces are overdue. The link then gets no others until it delivers one.
     is_stalled: bool,
 }
 
-/// The smoothed time that a batch spends in a pipeline, or `None` before the first sample.
+/// The number of pieces that were delivered within [`QUEUE_TIME`] and two round trips.
+#[derive(Debug, Default)]
+pub(super) struct Deliveries(MovingSum);
+
+/// The smoothed time that a piece spends in a pipeline, or `None` before the first sample.
 #[derive(Debug, Default)]
 pub(super) struct Latency(Option<Duration>);
 
 impl Pipeline {
     pub(super) fn has_room(&self, now: Time, rtt: Duration) -> bool {
         let depth = self.pending.len();
-        let is_within_rate = depth as u64 * BATCH < self.delivered.get(now, span(rtt));
-        !self.is_stalled && (depth == 0 || is_within_rate && depth < DEPTH_MAX)
+        !self.is_stalled && (depth == 0 || self.delivered.exceeds(now, rtt, depth) && depth < DEPTH_MAX)
     }
 
-    pub(super) fn push(&mut self, now: Time, batch: StreamRange) {
+    pub(super) fn push(&mut self, now: Time, piece: Piece) {
         if self.pending.is_empty() {
             self.progress = now;
         }
-        self.pending.push_back((batch, now));
+        self.pending.push_back((piece, now));
     }
 
-    /// Removes the first batch that `matches`, because it has been delivered. Returns whether there was one.
-    ///
-    /// A link delivers in order, so the batches before it will not come, and are removed too.
+    /// Removes the first piece that `matches`, because it has been delivered. Returns whether there was one.
     pub(super) fn complete(
         &mut self,
         now: Time,
         rtt: Duration,
         latency: &mut Latency,
-        matches: impl Fn(&StreamRange) -> bool,
+        matches: impl Fn(&Piece) -> bool,
     ) -> bool {
-        let Some(index) = self.pending.iter().position(|(batch, _)| matches(batch)) else { return false };
-        if let Some((_, entered)) = self.pending.drain(..=index).next_back() {
-            latency.sample(now.since(entered));
-        }
-        self.delivered.add(now, span(rtt), BATCH);
-        self.progress = now;
-        self.is_stalled = false;
+        let Some(entered) = self.remove_through(now, matches) else { return false };
+        latency.sample(now.since(entered));
+        self.delivered.add(now, rtt);
         true
     }
 
-    /// Removes the batches that `matches`, because the link will not deliver them. Returns whether there were any.
-    pub(super) fn cancel(&mut self, matches: impl Fn(&StreamRange) -> bool) -> bool {
+    /// Removes the first piece that `matches` without measuring the link by it, and returns when it entered.
+    ///
+    /// A link delivers in order, so the pieces before it will not come, and are removed too.
+    pub(super) fn remove_through(&mut self, now: Time, matches: impl Fn(&Piece) -> bool) -> Option<Time> {
+        let index = self.pending.iter().position(|(piece, _)| matches(piece))?;
+        self.progress = now;
+        self.is_stalled = false;
+        self.pending.drain(..=index).next_back().map(|(_, entered)| entered)
+    }
+
+    /// Removes the pieces that `matches`, because the link will not deliver them. Returns whether there were any.
+    pub(super) fn cancel(&mut self, matches: impl Fn(&Piece) -> bool) -> bool {
         let before = self.pending.len();
-        self.pending.retain(|(batch, _)| !matches(batch));
+        self.pending.retain(|(piece, _)| !matches(piece));
         self.is_stalled &= !self.pending.is_empty();
         self.pending.len() < before
     }
 
-    /// Marks the pipeline as stalled if it has delivered nothing for `timeout`. After `limit`, it forgets its batches, so
+    /// Marks the pipeline as stalled if it has delivered nothing for `timeout`. After `limit`, it forgets its pieces, so
     /// that the link is tried again.
     pub(super) fn check_progress(&mut self, now: Time, timeout: Duration, limit: Duration) {
         let waited = now.since(self.progress);
@@ -90,9 +96,14 @@ impl Pipeline {
         }
     }
 
-    /// Returns the batches that are still expected: none if the pipeline has stalled.
-    pub(super) fn expected(&self) -> impl Iterator<Item = &StreamRange> {
-        self.pending.iter().take_while(|_| !self.is_stalled).map(|(batch, _)| batch)
+    /// Returns the pieces that are still expected: none if the pipeline has stalled.
+    pub(super) fn expected(&self) -> impl Iterator<Item = &Piece> {
+        self.pending.iter().take_while(|_| !self.is_stalled).map(|(piece, _)| piece)
+    }
+
+    /// Returns the number of pieces that have entered within `age`.
+    pub(super) fn count_recent(&self, now: Time, age: Duration) -> usize {
+        self.pending.len() - self.pending.partition_point(|(_, entered)| now.since(*entered) >= age)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -104,8 +115,14 @@ impl Pipeline {
     }
 }
 
-fn span(rtt: Duration) -> Duration {
-    QUEUE_TIME + 2 * rtt
+impl Deliveries {
+    pub(super) fn add(&mut self, now: Time, rtt: Duration) {
+        self.0.add(now, QUEUE_TIME + 2 * rtt, PIECE);
+    }
+
+    pub(super) fn exceeds(&self, now: Time, rtt: Duration, pieces: usize) -> bool {
+        self.0.get(now, QUEUE_TIME + 2 * rtt) > pieces as u64 * PIECE
+    }
 }
 
 impl Latency {
@@ -120,15 +137,19 @@ impl Latency {
         self.0 = Some(self.0.map_or(latency, |smoothed| (smoothed * 7 + latency) / 8));
     }
 
-    /// Returns the time after which a batch is overdue.
+    pub(super) fn smoothed(&self) -> Duration {
+        self.0.unwrap_or(Self::INITIAL)
+    }
+
+    /// Returns the time after which a piece is overdue.
     pub(super) fn timeout(&self) -> Duration {
-        (Self::TIMEOUT_MIN + 4 * self.0.unwrap_or(Self::INITIAL)).min(Self::TIMEOUT_MAX)
+        (Self::TIMEOUT_MIN + 4 * self.smoothed()).min(Self::TIMEOUT_MAX)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use peerchannel_wire::Sequence;
+    use peerchannel_wire::{Sequence, StreamRange};
 
     use super::*;
     use crate::broadcast::env::tests::Lower;
@@ -136,7 +157,7 @@ mod tests {
     /// Returns the depth at which a pipeline settles on a link that needs `batch_ms` for each batch.
     fn depth(batch_ms: u64, rtt_ms: u64) -> usize {
         let first = Sequence::ZERO.next();
-        let batch = StreamRange::new(Lower::new().stream(1), first, first).unwrap();
+        let batch = Piece::whole(StreamRange::new(Lower::new().stream(1), first, first).unwrap());
         let rtt = Duration::from_millis(rtt_ms);
         let mut pipeline = Pipeline::default();
         let mut now = Time::ZERO;

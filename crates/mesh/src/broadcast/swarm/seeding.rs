@@ -1,63 +1,103 @@
 //! The publisher's side of the swarm, which uploads each batch once.
 //!
-//! A batch goes to the next neighbor with room in its pipeline. If other neighbors still lack it when it is overdue,
-//! the publisher offers it to them. That covers a neighbor that fails, withholds the batch, uploads slowly, or has no path to
-//! the others.
+//! A piece goes to the next neighbor with room in its pipeline. If other neighbors still lack it when it is overdue,
+//! the publisher offers it to one of them, and when it is overdue again, to all. That covers a neighbor that fails,
+//! withholds the piece, uploads slowly, or has no path to the others.
+//!
+//! A chunk is seeded by an offer, so that the neighbor pulls it once it has the manifest and memory for the message.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
-use peerchannel_wire::{DataFrame, Flood, Sequence, StreamId, StreamRange};
+use peerchannel_wire::{DataFrame, Flood, Manifest, Sequence, StreamId, StreamRange};
 
-use super::pipeline::{Latency, Pipeline};
-use super::{schedule_check, send_offers, takes_offers};
+use super::pipeline::{Deliveries, Latency, Pipeline};
+use super::{Piece, schedule_check, send_offers, takes_offers};
+use crate::broadcast::chunked::swarmed_manifest;
 use crate::broadcast::env::{BroadcastEvent, Env};
-use crate::broadcast::stream::StreamTable;
+use crate::broadcast::stream::{StreamTable, live_wait};
 use crate::context::{Depth, Leaving};
 use crate::input::LinkId;
 use crate::links::{Level, Link, Links, PerLink};
 use crate::output::Output;
 use crate::time::Time;
 
+/// Number of seeds that may always be in flight, so that the uplink is busy while one is acknowledged.
+const IN_FLIGHT_MIN: usize = 2;
+
 /// This node's swarmed batches, from their signature until they should have reached all neighbors.
 #[derive(Debug, Default)]
 pub(crate) struct Seeding {
-    /// The batches that wait for a link, each with the position that a neighbor needs to get it. Bounded by the publish
-    /// window.
-    queue: VecDeque<(StreamRange, Sequence)>,
+    /// The batches that wait for a link, by channel, in the order of the channels' turns. Bounded by the publish window.
+    /// Invariant: no channel's list is empty.
+    queue: VecDeque<VecDeque<Queued>>,
     pipelines: PerLink<Pipeline>,
+    /// The deliveries of all pipelines, which limit the seeds in flight like those of one. A dozen QUIC connections
+    /// that send at once overflow the queue of a slow line, and some of them starve.
+    delivered: Deliveries,
     latency: Latency,
-    /// The link that got the last batch.
+    /// The link that got the last piece.
     turn: Option<LinkId>,
-    /// The seeded batches that are not overdue yet, oldest first.
-    spreading: VecDeque<Seed>,
+    /// The seeded pieces that have not been offered to all neighbors yet.
+    spreading: Vec<Seed>,
+}
+
+#[derive(Debug)]
+struct Queued {
+    batch: StreamRange,
+    /// The position that a neighbor needs to get the batch.
+    required: Sequence,
+    /// The chunks that are still to be seeded. Empty if the batch is sent in one frame.
+    chunks: Range<usize>,
+    /// When a batch of a live feed is skipped for a later one, unless its seeding has begun.
+    expires: Option<Time>,
 }
 
 #[derive(Debug)]
 struct Seed {
-    batch: StreamRange,
+    piece: Piece,
     to: LinkId,
+    /// When it was seeded, or offered to a second neighbor.
     at: Time,
+    is_repeated: bool,
+    /// For a live feed, the time after which the piece is overdue at the latest.
+    timeout_max: Option<Duration>,
+}
+
+/// The neighbors to which a seeded piece is offered again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Audience {
+    /// One of them the first time, and all the second time.
+    Next,
+    All,
 }
 
 impl Seeding {
     /// Queues a batch that is in retention. [`seed`](Self::seed) sends it, but not to a neighbor that lacks the message
-    /// `confirmed`: the publisher does not wait for that neighbor, which may be too far behind to buffer the batch.
-    pub(crate) fn add(&mut self, batch: StreamRange, confirmed: Sequence) {
-        self.queue.push_back((batch, confirmed));
+    /// `required`.
+    pub(crate) fn add(&mut self, now: Time, flood: &Flood, required: Sequence) {
+        let Some(Piece { batch, .. }) = Piece::of_flood(flood) else { return };
+        let chunks = 0..swarmed_manifest(&flood.batch).map_or(0, Manifest::chunks);
+        let expires = live_wait(&flood.batch).map(|wait| now + wait);
+        let queued = Queued { batch, required, chunks, expires };
+        match self.queue.iter_mut().find(|channel| is_of(channel, &flood.stream)) {
+            Some(channel) => channel.push_back(queued),
+            None => self.queue.push_back([queued].into()),
+        }
     }
 
     pub(crate) fn has_queued(&self, stream: &StreamId) -> bool {
-        self.queue.iter().any(|(batch, _)| batch.stream() == stream)
+        self.queue.iter().any(|channel| is_of(channel, stream))
     }
 
-    /// Returns whether a batch waits for a link, or is in flight on one.
-    pub(super) fn is_pending(&self, batch: &StreamRange) -> bool {
-        let queued = self.queue.iter().map(|(queued, _)| queued);
-        queued.chain(self.pipelines.values().flat_map(Pipeline::expected)).any(|pending| pending == batch)
+    /// Returns whether any part of a batch waits for a link, or may still be spreading from its seed.
+    pub(super) fn is_spreading(&self, batch: &StreamRange) -> bool {
+        self.queue.iter().flatten().any(|queued| queued.batch == *batch)
+            || self.spreading.iter().any(|seed| seed.piece.batch == *batch)
     }
 
-    /// Frees the pipeline of a neighbor of the batches that it has acknowledged, by an offer of one of them (`arrived`) or
+    /// Frees the pipeline of a neighbor of the pieces that it has acknowledged, by an offer of one of them (`arrived`) or
     /// by its position.
     pub(crate) fn on_acknowledged(
         &mut self,
@@ -65,14 +105,16 @@ impl Seeding {
         streams: &StreamTable,
         now: Time,
         from: LinkId,
-        arrived: Option<&StreamRange>,
+        arrived: Option<&Piece>,
     ) {
         let Some(link) = links.get(from).filter(|link| !self.pipelines.of(link).is_empty()) else { return };
-        let is_done = |batch: &StreamRange| arrived == Some(batch) || has_acked(streams, from, batch);
-        while self.pipelines.of_mut(link).complete(now, link.rtt, &mut self.latency, is_done) {}
+        let is_done = |piece: &Piece| arrived == Some(piece) || has_acked(streams, from, &piece.batch);
+        while self.pipelines.of_mut(link).complete(now, link.rtt, &mut self.latency, is_done) {
+            self.delivered.add(now, longest_rtt(links));
+        }
     }
 
-    /// Sends queued batches for as long as a link has room.
+    /// Sends queued pieces for as long as a link has room. Channels take turns.
     pub(crate) fn seed(
         &mut self,
         env: &mut Env<'_>,
@@ -80,31 +122,61 @@ impl Seeding {
         now: Time,
         events: &mut VecDeque<BroadcastEvent>,
     ) {
-        while let Some((batch, confirmed)) = self.queue.front().cloned() {
-            let candidates = || env.links.flooding().filter(|link| self.can_seed(link, &batch));
+        while let Some(mut channel) = self.queue.pop_front() {
+            while channel.len() > 1 && channel.pop_front_if(|oldest| oldest.is_expired(now)).is_some() {}
+            let Some(mut queued) = channel.pop_front() else { continue };
+            let batch = queued.batch.clone();
+            let candidates = || {
+                env.links
+                    .flooding()
+                    .filter(|link| self.can_seed(link, &batch) && !has_acked(streams, link.id, &batch))
+            };
             let position = |link: &Link| streams.local().acked_by(link.id, &batch.stream().channel);
             let furthest = candidates().map(position).max();
-            let is_current = |link: &&Link| Some(position(link)) >= furthest.min(Some(confirmed));
-            let has_room =
-                |link: &&Link| link.bulk == Level::Low && self.pipelines.of(link).has_room(now, link.rtt);
+            let is_current = |link: &&Link| Some(position(link)) >= furthest.min(Some(queued.required));
+            let is_uplink_free = self.is_uplink_free(env.links, now);
+            let has_room = |link: &&Link| {
+                is_uplink_free && link.bulk == Level::Low && self.pipelines.of(link).has_room(now, link.rtt)
+            };
             let next = candidates()
                 .filter(is_current)
                 .filter(has_room)
                 .min_by_key(|link| (Some(link.id) <= self.turn, link.id));
-            if next.is_none() && furthest.is_some() {
-                return schedule_check(env.cx, now);
-            }
-            self.queue.pop_front();
-            events.push_back(BroadcastEvent::Seeded(batch.stream().channel.clone()));
             if let Some(link) = next {
-                self.send(env, now, link, batch);
+                self.send(env, now, link, Piece { batch, chunk: queued.chunks.next() });
+            } else if furthest.is_some() {
+                channel.push_front(queued);
+                self.queue.push_front(channel);
+                return schedule_check(env.cx, now);
             } else {
                 // No neighbor may pace this node, so each pulls at its own rate.
                 for link in env.links.flooding().filter(|link| takes_offers(link, &batch)) {
-                    send_offers(env, link.id, std::slice::from_ref(&batch));
+                    send_offers(env, link.id, &[Piece::whole(batch.clone())]);
                 }
+                queued.chunks = 0..0;
+            }
+            if queued.chunks.is_empty() {
+                events.push_back(BroadcastEvent::Seeded(queued.batch.stream().channel.clone()));
+            } else {
+                channel.push_front(queued);
+            }
+            if !channel.is_empty() {
+                self.queue.push_back(channel);
             }
         }
+        // An idle uplink helps to finish large messages. Neighbors with a filter pass no chunk on before that.
+        if !self.spreading.is_empty() && self.pipelines.values().all(Pipeline::is_empty) {
+            self.offer_again(env, streams, now, Audience::All, |seed| seed.piece.chunk.is_some());
+        }
+    }
+
+    /// Returns whether another seed may be in flight. Overdue seeds do not count, so that frozen neighbors stop no others.
+    fn is_uplink_free(&self, links: &Links, now: Time) -> bool {
+        let timeout = self.latency.timeout();
+        let in_flight: usize =
+            self.pipelines.values().map(|pipeline| pipeline.count_recent(now, timeout)).sum();
+        in_flight < IN_FLIGHT_MIN
+            || self.delivered.exceeds(now, longest_rtt(links), in_flight + 1 - IN_FLIGHT_MIN)
     }
 
     /// Returns whether a neighbor can be relied on to pass a batch on.
@@ -115,40 +187,72 @@ impl Seeding {
             && !self.pipelines.of(link).is_stalled()
     }
 
-    fn send(&mut self, env: &mut Env<'_>, now: Time, link: &Link, batch: StreamRange) {
+    fn send(&mut self, env: &mut Env<'_>, now: Time, link: &Link, piece: Piece) {
+        let stream = piece.batch.stream();
         // A new epoch takes the uncommitted batches out of retention.
-        let Some(kept) = env.store.find(batch.stream(), batch.first()) else { return };
-        let flood =
-            Flood { stream: batch.stream().clone(), hops: 0, route: kept.route, batch: kept.batch.clone() };
-        env.cx.push_output(Output::Data { link: link.id, frame: DataFrame::Flood(flood) });
-        self.pipelines.of_mut(link).push(now, batch.clone());
+        let Some(kept) = env.store.find(stream, piece.batch.first()) else { return };
+        // Both further offers must come before members skip the piece.
+        let timeout_max = live_wait(&kept.batch).map(|wait| wait / 4);
+        if piece.chunk.is_some() {
+            send_offers(env, link.id, std::slice::from_ref(&piece));
+        } else {
+            let flood =
+                Flood { stream: stream.clone(), hops: 0, route: kept.route, batch: kept.batch.clone() };
+            env.cx.push_output(Output::Data { link: link.id, frame: DataFrame::Flood(flood) });
+        }
+        self.pipelines.of_mut(link).push(now, piece.clone());
         self.turn = Some(link.id);
-        self.spreading.push_back(Seed { batch, to: link.id, at: now });
+        self.spreading.push(Seed { piece, to: link.id, at: now, is_repeated: false, timeout_max });
         schedule_check(env.cx, now);
     }
 
-    /// Detects stalled links, and offers the overdue batches to the neighbors that have not acknowledged them.
+    /// Detects stalled links, and offers the overdue pieces to further neighbors.
     pub(crate) fn check_progress(&mut self, env: &mut Env<'_>, streams: &StreamTable, now: Time) {
         for pipeline in self.pipelines.values_mut() {
             pipeline.check_progress(now, env.cx.config.slow_after, env.cx.config.repair_limit);
         }
-        let timeout = self.latency.timeout() * env.cx.health.factor(now);
-        // A leaving node has no time to wait.
-        let patience = if env.cx.leaving == Leaving::No { timeout } else { Duration::ZERO };
-        let count = self.spreading.partition_point(|seed| now.since(seed.at) >= patience);
-        let overdue: Vec<Seed> = self.spreading.drain(..count).collect();
-        for link in env.links.flooding() {
-            let lacks = |seed: &&Seed| {
-                seed.to != link.id
-                    && takes_offers(link, &seed.batch)
-                    && !has_acked(streams, link.id, &seed.batch)
-            };
-            let batches: Vec<StreamRange> =
-                overdue.iter().filter(lacks).map(|seed| seed.batch.clone()).collect();
-            send_offers(env, link.id, &batches);
+        if env.cx.leaving == Leaving::No {
+            // Both further offers must come long before members give up.
+            let timeout =
+                (self.latency.timeout() * env.cx.health.factor(now)).min(env.cx.config.repair_limit / 6);
+            let is_overdue =
+                |seed: &Seed| now.since(seed.at) >= seed.timeout_max.unwrap_or(timeout).min(timeout);
+            self.offer_again(env, streams, now, Audience::Next, is_overdue);
+        } else {
+            self.offer_again(env, streams, now, Audience::All, |_| true);
         }
         if !self.spreading.is_empty() || self.pipelines.values().any(|pipeline| !pipeline.is_empty()) {
             schedule_check(env.cx, now);
+        }
+    }
+
+    /// Offers the spreading pieces that are `due` to neighbors that have not acknowledged them.
+    fn offer_again(
+        &mut self,
+        env: &mut Env<'_>,
+        streams: &StreamTable,
+        now: Time,
+        audience: Audience,
+        due: impl Fn(&Seed) -> bool,
+    ) {
+        let overdue: Vec<Seed> = self.spreading.extract_if(.., |seed| due(seed)).collect();
+        let mut offers: BTreeMap<LinkId, Vec<Piece>> = BTreeMap::new();
+        for seed in overdue {
+            let batch = &seed.piece.batch;
+            let others = env.links.flooding().filter(|link| link.id != seed.to && takes_offers(link, batch));
+            let mut lacking: Vec<&Link> = others.filter(|link| !has_acked(streams, link.id, batch)).collect();
+            let second = lacking.iter().filter(|link| self.can_seed(link, batch));
+            let second = second.min_by_key(|link| (link.id < seed.to, link.id)).copied();
+            if let Some(second) = second.filter(|_| !seed.is_repeated && audience == Audience::Next) {
+                lacking = vec![second];
+                self.spreading.push(Seed { piece: seed.piece.clone(), at: now, is_repeated: true, ..seed });
+            }
+            for link in lacking {
+                offers.entry(link.id).or_default().push(seed.piece.clone());
+            }
+        }
+        for (link, pieces) in offers {
+            send_offers(env, link, &pieces);
         }
     }
 
@@ -162,6 +266,20 @@ impl Seeding {
             self.pipelines.check(links);
         }
     }
+}
+
+impl Queued {
+    fn is_expired(&self, now: Time) -> bool {
+        self.chunks.start == 0 && self.expires.is_some_and(|expires| expires < now)
+    }
+}
+
+fn is_of(channel: &VecDeque<Queued>, stream: &StreamId) -> bool {
+    channel.front().is_some_and(|queued| queued.batch.stream() == stream)
+}
+
+fn longest_rtt(links: &Links) -> Duration {
+    links.flooding().map(|link| link.rtt).max().unwrap_or_default()
 }
 
 fn has_acked(streams: &StreamTable, link: LinkId, batch: &StreamRange) -> bool {

@@ -252,6 +252,14 @@ impl Node {
         self.publish.set_priority(&self.cx, channel, priority);
     }
 
+    /// Makes a channel a live feed from its next batch on, or an ordinary channel again with `None`.
+    ///
+    /// Readers do not slow a live feed down. A member skips the messages that would delay later ones by more than about
+    /// `delay`, including earlier ordinary ones, and reports a gap. The limit on channels applies as for [`set_priority`](Self::set_priority).
+    pub fn set_max_delay(&mut self, channel: &ChannelName, delay: Option<Duration>) {
+        self.publish.set_max_delay(&self.cx, channel, delay);
+    }
+
     /// Returns a channel's priority relative to this node's other channels.
     pub fn priority(&self, channel: &ChannelName) -> Priority {
         self.publish.priority(channel)

@@ -15,6 +15,7 @@ use crate::links::Link;
 use crate::output::Event;
 use crate::publish::channels::SEPARATE_CALLS_MAX;
 use crate::publish::outgoing::Outgoing;
+use crate::publish::window::Priority;
 use crate::publish::{Env, Publisher};
 use crate::time::Time;
 
@@ -367,7 +368,15 @@ impl Publisher {
             return;
         }
         let due = self.publishing.uncalled().filter(|(_, outgoing)| outgoing.flooded == outgoing.accepted);
-        for channel in due.map(|(channel, _)| channel.clone()).collect::<Vec<_>>() {
+        let due: Vec<(&ChannelName, &Outgoing)> = due.collect();
+        // A call for each message of a quiet channel would triple its packets, and free almost nothing. But a large
+        // background message waits until no other is in flight.
+        let uncalled: u64 = due.iter().map(|(_, own)| own.spread.flooded - own.spread.called).sum();
+        let has_background = due.iter().any(|(_, own)| own.priority == Priority::Background);
+        if uncalled < call_interval(env.cx) / 8 && !has_background {
+            return;
+        }
+        for channel in due.into_iter().map(|(channel, _)| channel.clone()).collect::<Vec<_>>() {
             if !self.may_call(env, now, Purpose::Window) {
                 return;
             }
@@ -432,6 +441,11 @@ impl Publisher {
         let bytes = self.publishing.update(&call.messages.stream().channel, |outgoing| {
             (outgoing.flooded == call.messages.last()).then(|| {
                 (outgoing.spread.called, outgoing.spread.own_uncalled) = (outgoing.spread.flooded, 0);
+                // The call still shows whether a live feed is congested, but the windows do not wait for it.
+                if outgoing.max_delay.is_some() {
+                    outgoing.spread.reached = outgoing.spread.called;
+                    outgoing.note_read(call.messages.last());
+                }
                 outgoing.spread.called
             })
         });

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use peerchannel_mesh::{Config, Input, Interest};
+use peerchannel_mesh::{Config, Event, Input, Interest, LinkLoss};
+use peerchannel_wire::limits::CHUNK_BYTES;
 use peerchannel_wire::{
-    ChannelName, ControlFrame, DataFrame, Epoch, Extension, Features, Flood, NodeId, PeerStatus, Route,
-    Sequence, StreamId, StreamRange, Tree, TreeProbe, UnsignedBatch,
+    Batch, ChannelName, Chunk, ChunkId, ControlFrame, DataFrame, Epoch, Extension, Features, Flood, Large,
+    NodeId, PeerStatus, Position, Route, Sequence, StreamId, StreamRange, Supply, Tree, TreeProbe,
+    UnsignedBatch,
 };
 
 use crate::stage::{Action, ME, SECOND, Stage, id};
@@ -299,10 +301,10 @@ fn take_pushed(stage: &mut Stage) -> Vec<u16> {
 #[test]
 fn congested_publisher_sends_each_batch_to_one_neighbor_that_has_room() {
     let mut stage = congested_publisher(Features::SUPPORTED);
-    assert_eq!(take_pushed(&mut stage), [1, 2, 3, 1, 2, 3], "the first message to all, and then one to each");
+    assert_eq!(take_pushed(&mut stage), [1, 2, 3, 1, 2], "the first message to all, and then two seeds");
     stage.run_for(SECOND / 2);
     stage.control(stage.link(2), Extension::Have(vec![range(ME, 3, 3)]).to_frame());
-    assert_eq!(take_pushed(&mut stage), [2]);
+    assert_eq!(take_pushed(&mut stage), [3]);
     assert_eq!(offered(&stage), []);
 }
 
@@ -310,16 +312,243 @@ fn congested_publisher_sends_each_batch_to_one_neighbor_that_has_room() {
 fn publisher_offers_a_batch_that_has_not_spread() {
     let mut stage = congested_publisher(Features::SUPPORTED);
     stage.run_for(7 * SECOND / 2);
-    assert!([(2, 2), (3, 2), (1, 3), (3, 3)].iter().all(|late| offered(&stage).contains(late)));
+    assert_eq!(offered(&stage), [(2, 2), (3, 3)], "one neighbor can pass it on");
+    stage.run_for(7 * SECOND / 2);
+    assert!([(3, 2), (1, 3)].iter().all(|late| offered(&stage).contains(late)));
     assert!(!offered(&stage).contains(&(1, 2)), "its seed is in flight");
 }
 
 #[test]
-fn publisher_answers_a_want_without_the_batches_that_it_is_seeding() {
+fn publisher_answers_a_want_without_the_batches_that_are_spreading() {
     let mut stage = congested_publisher(Features::SUPPORTED);
-    stage.control(stage.link(2), Extension::Have(vec![range(ME, 3, 3)]).to_frame());
+    stage.run_for(7 * SECOND);
+    stage.log.clear();
     stage.control(stage.link(1), Extension::Want(range(ME, 2, 10)).to_frame());
-    assert_eq!(offered(&stage), [(1, 3)]);
+    assert_eq!(offered(&stage), [(1, 2), (1, 3)]);
+}
+
+#[test]
+fn pulled_range_is_answered_with_one_swarmed_batch_and_offers_of_the_others() {
+    let mut stage = member();
+    arrives(&mut stage, PUBLISHER, 2);
+    arrives(&mut stage, PUBLISHER, 3);
+    send(&mut stage, PUBLISHER, PUBLISHER, batch(4).in_swarm(false));
+    stage.log.clear();
+    stage.pushed.clear();
+    stage.control(stage.link(3), ControlFrame::Pull(vec![range(id(PUBLISHER), 1, 4)]));
+    assert_eq!(offered(&stage), [(3, 2), (3, 3)]);
+    assert_eq!(take_pushed(&mut stage), [3, 3], "the first batch, and the one that is not swarmed");
+}
+
+#[test]
+fn live_feed_skips_a_hole_that_has_delayed_a_later_batch_for_half_of_its_maximum_delay() {
+    let mut stage = member();
+    send(&mut stage, 2, PUBLISHER, batch(4).with_max_delay(Some(4 * SECOND)));
+    stage.run_for(3 * SECOND / 2);
+    assert_eq!(stage.delivered, 1);
+    stage.run_for(SECOND);
+    assert_eq!((stage.delivered, stage.node.stats().gaps), (2, 2));
+}
+
+#[test]
+fn live_feed_waits_for_its_first_late_message_after_a_long_time_in_order() {
+    let mut stage = member();
+    let live = |sequence| batch(sequence).with_max_delay(Some(SECOND));
+    for sequence in 2..100 {
+        send(&mut stage, 2, PUBLISHER, live(sequence));
+        stage.run_for(SECOND / 20);
+    }
+    send(&mut stage, 2, PUBLISHER, live(101));
+    stage.run_for(SECOND / 4);
+    send(&mut stage, 2, PUBLISHER, live(100));
+    assert_eq!((stage.delivered, stage.node.stats().gaps), (101, 0));
+}
+
+#[test]
+fn old_offers_of_one_neighbor_do_not_outdate_those_of_another() {
+    let mut stage = member();
+    send(&mut stage, 2, PUBLISHER, batch(2).with_max_delay(Some(SECOND)));
+    offer(&mut stage, 3, &[1000, 1001]);
+    stage.run_for(SECOND);
+    offer(&mut stage, 2, &[3]);
+    assert!(pulled(&stage).contains(&(2, 3)));
+}
+
+#[test]
+fn messages_that_only_a_lost_neighbor_offered_are_reported_even_if_earlier_ones_were_missing() {
+    let mut stage = member();
+    arrives(&mut stage, 2, 3);
+    offer(&mut stage, 3, &[4]);
+    stage.input(Input::LinkClosed { link: stage.link(3), loss: LinkLoss::TimedOut });
+    arrives(&mut stage, 2, 2);
+    stage.run_for(35 * SECOND);
+    assert!(stage.events.iter().any(|event| matches!(event, Event::Incomplete { .. })));
+}
+
+#[test]
+fn member_that_has_opted_out_pulls_the_chunks_of_a_large_value() {
+    let mut stage = opted_out();
+    let body = Bytes::from(vec![7; CHUNKS * CHUNK_BYTES]);
+    let message = range(id(DISTANT), 9, 9);
+    let value =
+        UnsignedBatch::new(message.first(), 0, vec![body]).unwrap().with_keys(vec![(0, "key".into())]);
+    let manifest = value.in_swarm(true).sign(None).manifest().unwrap().clone();
+    let stream = message.stream().clone();
+    let large = Large { stream, hops: 1, route: Route::OwnTree, supply: Supply::Asked, manifest };
+    stage.input(Input::Data { link: stage.link(2), frame: DataFrame::Large(large) });
+    stage.run_for(SECOND / 2);
+    stage.control(stage.link(3), Extension::Have(vec![message]).to_frame());
+    assert_eq!(pulled_chunks(&stage), [(3, 0)]);
+}
+
+/// Returns a publisher that has begun to seed a message of 1 MiB.
+fn publisher_of_a_large_message() -> Stage {
+    let mut stage = mesh(Config::default(), Features::SUPPORTED);
+    stage.node.publish(stage.now, &ChannelName::new("c").unwrap(), vec![0; 1 << 20].into()).unwrap();
+    stage.input(Input::Timeout);
+    stage
+}
+
+fn acknowledge_first(stage: &mut Stage, by: u16) {
+    let message = range(ME, 1, 1);
+    let position = Position { stream: message.stream().clone(), contiguous: message.last() };
+    stage.control(stage.link(by), ControlFrame::Ack(vec![position]));
+}
+
+#[test]
+fn publisher_stops_seeding_a_large_message_that_all_neighbors_have_acknowledged() {
+    let mut stage = publisher_of_a_large_message();
+    stage.node.publish(stage.now, &ChannelName::new("c").unwrap(), "x".into()).unwrap();
+    for neighbor in 1..=3 {
+        acknowledge_first(&mut stage, neighbor);
+    }
+    stage.run_for(SECOND / 10);
+    assert!(!stage.pushed.is_empty());
+}
+
+#[test]
+fn idle_publisher_offers_the_chunks_to_all_neighbors() {
+    let mut stage = publisher_of_a_large_message();
+    let message = range(ME, 1, 1);
+    for index in 0..(1 << 20) / CHUNK_BYTES {
+        let (neighbor, _) = offered_chunks(&stage)[index];
+        let arrived = ChunkId::new(message.stream().clone(), message.first(), index);
+        stage.control(stage.link(neighbor), Extension::HaveChunks(vec![arrived]).to_frame());
+    }
+    assert_eq!(offered_chunks(&stage).len(), 3 * (1 << 20) / CHUNK_BYTES);
+}
+
+#[test]
+fn leaving_publisher_waits_until_two_custodians_have_its_swarmed_messages() {
+    let mut stage = publisher_of_a_large_message();
+    stage.node.leave_within(stage.now, 30 * SECOND);
+    acknowledge_first(&mut stage, 1);
+    assert_eq!(stage.drops().len(), 0);
+    acknowledge_first(&mut stage, 2);
+    assert_eq!(stage.drops().len(), 3);
+}
+
+#[test]
+fn live_feed_skips_nothing_because_of_an_offer() {
+    let mut stage = member();
+    send(&mut stage, 2, PUBLISHER, batch(2).with_max_delay(Some(SECOND)));
+    offer(&mut stage, 3, &[9]);
+    stage.run_for(10 * SECOND);
+    assert_eq!(stage.node.stats().gaps, 0);
+}
+
+/// The number of chunks of [`large`].
+const CHUNKS: usize = 5;
+
+/// Returns the second message of the publisher, which is swarmed chunk by chunk.
+fn large() -> Batch {
+    let body = Bytes::from(vec![7; CHUNKS * CHUNK_BYTES]);
+    UnsignedBatch::new(Sequence::new(2).unwrap(), 0, vec![body]).unwrap().in_swarm(true).sign(None)
+}
+
+fn chunk_id(index: usize) -> ChunkId {
+    let message = range(id(PUBLISHER), 2, 2);
+    ChunkId::new(message.stream().clone(), message.first(), index)
+}
+
+fn manifest_arrives(stage: &mut Stage, by: u16) {
+    let manifest = large().manifest().unwrap().clone();
+    let large =
+        Large { stream: chunk_id(0).stream, hops: 1, route: Route::OwnTree, supply: Supply::Asked, manifest };
+    stage.input(Input::Data { link: stage.link(by), frame: DataFrame::Large(large) });
+}
+
+fn chunk_arrives(stage: &mut Stage, by: u16, index: u32) {
+    let ChunkId { stream, sequence, .. } = chunk_id(0);
+    let chunk = Chunk { stream, sequence, index, data: vec![7; CHUNK_BYTES].into() };
+    stage.input(Input::Data { link: stage.link(by), frame: DataFrame::Chunk(chunk) });
+}
+
+/// Returns the neighbor and the index of each chunk in the extension frames that `chunks_of` selects.
+fn listed_chunks(stage: &Stage, chunks_of: impl Fn(Extension) -> Vec<ChunkId>) -> Vec<(u16, usize)> {
+    let mut listed = Vec::new();
+    for (_, neighbor, action) in &stage.log {
+        if let Action::Send(ControlFrame::Direct { payload, .. }) = action
+            && let Ok(Some(extension)) = Extension::decode(payload.clone())
+        {
+            listed.extend(chunks_of(extension).iter().map(|chunk| (*neighbor, chunk.index)));
+        }
+    }
+    listed
+}
+
+fn pulled_chunks(stage: &Stage) -> Vec<(u16, usize)> {
+    listed_chunks(stage, |frame| if let Extension::PullChunks(chunks) = frame { chunks } else { Vec::new() })
+}
+
+fn offered_chunks(stage: &Stage) -> Vec<(u16, usize)> {
+    listed_chunks(stage, |frame| if let Extension::HaveChunks(chunks) = frame { chunks } else { Vec::new() })
+}
+
+#[test]
+fn large_message_is_pulled_as_a_manifest_and_then_chunk_by_chunk_from_all_who_offer_it() {
+    let mut stage = member();
+    stage.control(stage.link(2), Extension::HaveChunks(vec![chunk_id(3)]).to_frame());
+    offer(&mut stage, 3, &[2]);
+    assert_eq!((pulled(&stage), pulled_chunks(&stage)), (vec![(2, 2)], vec![]));
+    manifest_arrives(&mut stage, 2);
+    assert_eq!(pulled_chunks(&stage), [(2, 3), (3, 0)]);
+    chunk_arrives(&mut stage, 2, 3);
+    chunk_arrives(&mut stage, 3, 0);
+    assert_eq!(offered_chunks(&stage), [(PUBLISHER, 3), (PUBLISHER, 0), (2, 0)]);
+    for index in [1, 2, 4] {
+        chunk_arrives(&mut stage, 3, index);
+    }
+    assert_eq!(pulled_chunks(&stage)[2..], [(3, 1), (3, 2), (3, 4)]);
+    assert_eq!((stage.delivered, offered(&stage)), (2, vec![(2, 2)]));
+}
+
+#[test]
+fn sources_of_a_large_message_that_nobody_offers_are_asked_for_offers() {
+    let mut stage = member();
+    manifest_arrives(&mut stage, 2);
+    assert_eq!(wanted(&stage), [(2, 2)]);
+    stage.run_for(6 * SECOND);
+    assert_eq!(wanted(&stage), [(2, 2); 2]);
+}
+
+#[test]
+fn swarmed_large_message_is_fetched_from_a_neighbor_of_an_earlier_release() {
+    let mut stage = mesh(Config::default(), Features::SUPPORTED & !Features::SWARM);
+    manifest_arrives(&mut stage, 2);
+    let asks_for_all =
+        |frame: &ControlFrame| matches!(frame, ControlFrame::ChunkPull(pull) if pull.chunks.len() == CHUNKS);
+    assert_eq!(stage.sent(2, asks_for_all).len(), 1);
+}
+
+#[test]
+fn publisher_offers_each_chunk_of_a_large_message_to_one_neighbor() {
+    let mut stage = publisher_of_a_large_message();
+    assert_eq!(offered_chunks(&stage), [(1, 0), (2, 1)]);
+    let message = range(ME, 1, 1);
+    let arrived = ChunkId::new(message.stream().clone(), message.first(), 0);
+    stage.control(stage.link(1), Extension::HaveChunks(vec![arrived]).to_frame());
+    assert_eq!(offered_chunks(&stage)[2..], [(3, 2)]);
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! The methods of [`Channel`] that change its settings, or convert it to a typed or send-only handle.
 
+use std::time::Duration;
+
 use peerchannel_mesh::{Filter, Priority};
 use peerchannel_wire::{ChannelName, NameError};
 
@@ -114,6 +116,42 @@ impl Channel {
             // A channel with an invalid name carries no messages.
             Err(_) => Ok(()),
         }
+    }
+
+    /// Makes this node's messages in the channel a *live feed*, such as a camera's frames, or ordinary messages again
+    /// with `None`.
+    ///
+    /// No reader slows a live feed down. A member on a slow line gets recent messages, in order, and a
+    /// [gap](crate::Incoming::Gap) for those that would delay them by more than about `delay`, plus the time that its line
+    /// needs for the messages in flight. The same happens to all members, archives included, if this node's uplink is too
+    /// slow. A subscription with history still waits for what an archive has. One that is read too slowly drops its oldest
+    /// items only when its queue is full, as in any channel.
+    ///
+    /// A skipped message counts as committed, and may be the last value of a key, or one that was published before this
+    /// call. So give a live feed a channel of its own.
+    ///
+    /// Choose several seconds: with less, a fast reader may skip a message that came by way of a slow one. Members of
+    /// releases up to 0.4.0 skip nothing until messages have left retention.
+    ///
+    /// Returns once the setting is in effect. Cancel safe: it takes full effect or none.
+    ///
+    /// # Errors
+    /// [`Left`].
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// use std::time::Duration;
+    ///
+    /// let camera = ann.channel("camera");
+    /// camera.set_max_delay(Some(Duration::from_secs(4))).await?;
+    /// camera.publish(vec![0; 20_000]).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn set_max_delay(&self, delay: Option<Duration>) -> Result<(), Left> {
+        // A channel with an invalid name carries no messages.
+        let Ok(channel) = self.name.clone() else { return Ok(()) };
+        self.driver.ask(|reply| Command::SetMaxDelay { channel, delay, reply }).await
     }
 
     /// Makes this node a custodian of this channel, regardless of its [role](crate::Join::role). Use it in a

@@ -2,6 +2,8 @@
 //! members that share their upload pause, leave, crash and join.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use chacha20::ChaCha8Rng;
@@ -27,15 +29,20 @@ const BURST_BYTES: usize = 400_000;
 /// The channel of the best-effort messages.
 const POSITIONS: &str = "positions";
 
+/// The channel of the live feeds.
+const CAMERA: &str = "camera";
+
 pub(crate) async fn run(seed: u64) -> Verdict {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let loss = if rng.random_bool(0.25) { 0.01 } else { 0.0 };
     let world = World::with(seed, Conditions { loss, jitter: 0.2, ..Conditions::default() }, ms(1000));
     let oracle = Oracle::default();
+    let has_crash = Arc::new(AtomicBool::new(false));
     let mut hosts = 0..;
     let mut actor = |rng: &mut ChaCha8Rng| Actor {
         world: world.clone(),
         oracle: oracle.clone(),
+        has_crash: has_crash.clone(),
         host: hosts.next().unwrap(),
         rng: ChaCha8Rng::seed_from_u64(rng.random()),
     };
@@ -67,7 +74,8 @@ pub(crate) async fn run(seed: u64) -> Verdict {
             .violations
             .push(format!("{} messages are lost, although their publishers retain them", verdict.gaps));
     }
-    for (_mesh, positions) in custodians.join_all().await {
+    for (_mesh, positions, camera) in custodians.join_all().await {
+        verdict.violations.extend(check_feeds(camera).await.err());
         verdict.violations.extend(check_positions(positions).await.err());
     }
     verdict
@@ -90,6 +98,33 @@ async fn check_positions(mut positions: Subscription) -> Result<(), String> {
     if latest.is_empty() { Err("no volatile message is delivered".to_owned()) } else { Ok(()) }
 }
 
+/// Checks that the frames and gaps of each live feed follow one another without a hole or an overlap.
+async fn check_feeds(mut camera: Subscription) -> Result<(), String> {
+    let mut positions = HashMap::new();
+    while let Ok(Some(item)) = timeout(ms(1), camera.next()).await {
+        let (from, first, last) = match item {
+            Incoming::Message(frame) => (frame.from, frame.sequence, frame.sequence),
+            Incoming::Gap(gap) => (gap.from, gap.first, gap.last),
+            _ => continue,
+        };
+        let previous = positions.insert(from, last).unwrap_or_default();
+        if first != previous.next() {
+            return Err(format!("frame {first} follows frame {previous}"));
+        }
+    }
+    Ok(())
+}
+
+/// Publishes a live feed of about 2 Mbit/s, in which every tenth frame is sent in chunks.
+async fn publish_feed(channel: Channel) {
+    // These fail once the publisher has left.
+    let _ = channel.set_max_delay(Some(ms(2000))).await;
+    for number in 0..40 {
+        let _ = channel.publish(vec![0; if number % 10 == 5 { 100_000 } else { 15_000 }]).await;
+        sleep(ms(100)).await;
+    }
+}
+
 /// Publishes each position as a volatile and as a hop-limited message, for the five seconds in which faults begin.
 async fn publish_positions(channel: Channel) {
     for number in 0..20 {
@@ -103,17 +138,20 @@ async fn publish_positions(channel: Channel) {
 struct Actor {
     world: World,
     oracle: Oracle,
+    /// Whether a member that has joined will crash, or has crashed.
+    has_crash: Arc<AtomicBool>,
     host: u16,
     rng: ChaCha8Rng,
 }
 
 /// Each role returns its node if that is still a member.
 impl Actor {
-    async fn steady_member(mut self) -> (Mesh, Subscription) {
+    async fn steady_member(mut self) -> (Mesh, Subscription, Subscription) {
         let mesh = self.on_line().config(Config::default()).await.unwrap();
         self.oracle.subscribe(self.host, &mesh);
         let positions = mesh.channel(POSITIONS).subscribe();
-        (mesh, positions)
+        let camera = mesh.channel(CAMERA).subscribe();
+        (mesh, positions, camera)
     }
 
     async fn unsteady_member(mut self) -> Option<Mesh> {
@@ -130,6 +168,7 @@ impl Actor {
         let mesh = mesh.await.unwrap();
         let fault = self.rng.random_range(0..6);
         tracing::info!(host = self.host, node = %mesh.node_id().short(), fault, "member");
+        self.has_crash.fetch_or(fault == 0, Ordering::Relaxed);
         // The oracle expects nothing of a member that crashes, and others are bystanders at first.
         let subscribes_early = fault != 0 && self.rng.random_bool(0.7);
         if subscribes_early {
@@ -164,13 +203,16 @@ impl Actor {
         let mesh = self.on_line().await.unwrap();
         sleep(STARTS_AT).await;
         tokio::spawn(publish_positions(mesh.channel(POSITIONS)));
+        if self.rng.random_bool(0.3) {
+            tokio::spawn(publish_feed(mesh.channel(CAMERA)));
+        }
         let mut publishes = Vec::new();
         for _ in 0..3 {
             self.wait(4000).await;
             let size = [3000, 20_000, 100_000, 300_000][self.rng.random_range(0..4)];
             tracing::info!(size, node = %mesh.node_id().short(), "burst");
             let key = if self.rng.random_bool(0.2) { "key" } else { "" };
-            for _ in 0..BURST_BYTES / size {
+            for _ in 0..BURST_BYTES.div_ceil(size) {
                 let at = Instant::now();
                 let payload =
                     format!("message {} of host {}", publishes.len(), self.host) + &" ".repeat(size);
@@ -184,7 +226,12 @@ impl Actor {
         if self.rng.random() {
             return Some(mesh);
         }
-        mesh.leave().await;
+        // A quick leave may end with the only copy at the member that crashes, unknown to all others.
+        if self.has_crash.load(Ordering::Relaxed) {
+            let _ = mesh.leave_within(SETTLE_MAX).await;
+        } else {
+            mesh.leave().await;
+        }
         None
     }
 
