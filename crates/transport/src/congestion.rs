@@ -31,20 +31,23 @@ pub enum CongestionControl {
 }
 
 impl CongestionControl {
-    pub(crate) fn factory(self) -> Arc<dyn ControllerFactory + Send + Sync> {
+    pub(crate) fn factory(self, initial_window: u64) -> Arc<dyn ControllerFactory + Send + Sync> {
+        let mut cubic = CubicConfig::default();
+        cubic.initial_window(initial_window);
         match self {
-            Self::LossTolerant => Arc::new(LossTolerantFactory),
-            Self::Cubic => Arc::new(CubicConfig::default()),
+            Self::LossTolerant => Arc::new(LossTolerantFactory(Arc::new(cubic))),
+            Self::Cubic => Arc::new(cubic),
+            // Its initial window is larger anyway.
             Self::Bbr => Arc::new(BbrConfig::default()),
         }
     }
 }
 
-struct LossTolerantFactory;
+struct LossTolerantFactory(Arc<CubicConfig>);
 
 impl ControllerFactory for LossTolerantFactory {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
-        let cubic = Arc::new(CubicConfig::default()).build(now, current_mtu);
+        let cubic = self.0.clone().build(now, current_mtu);
         Box::new(LossTolerant { cubic, classifier: LossClassifier::new(now) })
     }
 }

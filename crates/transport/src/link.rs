@@ -24,6 +24,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use crate::connection::Connection;
 use crate::ending::Ending;
 use crate::lane::Lane;
+use crate::mtu::ETHERNET_DATAGRAM;
 use crate::queue::{LaneQueue, PushError, QueueLevel};
 use crate::reader::{LinkReader, Unread, ends_at_once};
 use crate::reason::{CloseReason, LinkLost};
@@ -226,7 +227,7 @@ impl Link {
             return Err(DatagramError::Closed);
         }
         let quic = self.inner.connection.quic();
-        let limit = quic.max_datagram_size().ok_or(DatagramError::Unsupported)?;
+        let limit = self.datagram_limit().ok_or(DatagramError::Unsupported)?;
         if datagram.len() > limit {
             return Err(DatagramError::TooLarge { limit });
         }
@@ -244,10 +245,11 @@ impl Link {
     }
 
     /// Returns the current maximum datagram size including the link number, or `None` if the peer accepts no
-    /// datagrams. Grows with path MTU discovery.
+    /// datagrams. Grows with path MTU discovery, but not with jumbo frames, so that a datagram that is sent on
+    /// loopback is not too large for Ethernet.
     #[must_use]
     pub fn datagram_limit(&self) -> Option<usize> {
-        self.inner.connection.quic().max_datagram_size()
+        self.inner.connection.quic().max_datagram_size().map(|bytes| bytes.min(ETHERNET_DATAGRAM))
     }
 
     /// Closes the link gracefully. Further pushes fail.

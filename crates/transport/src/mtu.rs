@@ -16,15 +16,17 @@ pub(crate) const DATAGRAM_MAX: u16 = 9000 - HEADERS;
 /// The largest UDP payload on Ethernet.
 const ETHERNET: u16 = 1500 - HEADERS;
 
+/// The largest QUIC datagram that quinn puts into such a packet, after its header, its tag and the frame's header.
+pub(crate) const ETHERNET_DATAGRAM: usize = ETHERNET as usize - 38;
+
 /// The bytes of an IPv6 and a UDP header.
 const HEADERS: u16 = 48;
 
-/// Minimum MTU increase in bytes for which quinn sends a probe.
-///
-/// It is just above half of the range between QUIC's minimum of 1200 bytes and [`ETHERNET`]. So quinn probes the latter
-/// first, and falls back to 1325 bytes. By default, it sends four probes from each end of every connection (measured:
-/// 11 KB of the 20 KB that a new connection costs), and a node connects to many candidates that it does not keep.
-const STEP: u16 = 127;
+/// The UDP payload with which every connection starts.
+const QUIC_MIN: u16 = 1200;
+
+/// quinn's initial congestion window in bytes.
+const ETHERNET_WINDOW: u64 = 12_000;
 
 /// What an endpoint knows about the paths of its socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,20 +38,47 @@ pub(crate) enum PathMtus {
 }
 
 impl PathMtus {
-    /// Configures MTU discovery for a connection to `remote`.
-    pub(crate) fn discovery(self, remote: SocketAddr) -> Option<MtuDiscoveryConfig> {
+    /// Returns the limit for a connection to `remote`.
+    pub(crate) fn limit(self, remote: SocketAddr) -> MtuLimit {
+        // The internet carries no jumbo frames, even if the first link does.
+        let is_local = self == Self::Routed && !is_virtual(remote) && !is_public(remote.ip());
+        let route = if is_local { route_mtu(remote) } else { None };
+        let bytes = route.map_or(ETHERNET, |mtu| mtu.saturating_sub(HEADERS).clamp(ETHERNET, DATAGRAM_MAX));
+        MtuLimit { remote, bytes }
+    }
+}
+
+/// The largest UDP payload that a connection tries.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MtuLimit {
+    remote: SocketAddr,
+    bytes: u16,
+}
+
+impl MtuLimit {
+    /// Configures MTU discovery to send few probes.
+    ///
+    /// By default, quinn sends four from each end of every connection (measured: 11 KB of the 20 KB that a new
+    /// connection costs), and a node connects to many candidates that it does not keep. With a minimum step of just
+    /// above half of the range, it probes the limit first, and falls back to the middle of the range. Only a LAN with
+    /// jumbo frames needs a finer search, because the path may be ordinary Ethernet.
+    pub(crate) fn discovery(self) -> Option<MtuDiscoveryConfig> {
         // A tunnel's path changes without QUIC's knowledge, so a discovered MTU would not last.
-        if is_virtual(remote) {
+        if is_virtual(self.remote) {
             return None;
         }
-        // The internet carries no jumbo frames, even if the first link does.
-        let is_local = self == Self::Routed && !is_public(remote.ip());
-        let route = if is_local { route_mtu(remote) } else { None };
-        let upper_bound =
-            route.map_or(ETHERNET, |mtu| mtu.saturating_sub(HEADERS).clamp(ETHERNET, DATAGRAM_MAX));
+        let expected = if self.remote.ip().to_canonical().is_loopback() { self.bytes } else { ETHERNET };
         let mut discovery = MtuDiscoveryConfig::default();
-        discovery.upper_bound(upper_bound).minimum_change(STEP);
+        discovery.upper_bound(self.bytes).minimum_change((expected - QUIC_MIN) / 2 + 1);
         Some(discovery)
+    }
+
+    /// Returns an initial congestion window that holds as many packets as on Ethernet.
+    ///
+    /// One jumbo probe would otherwise fill the window. quinn then holds back even a `CONNECTION_CLOSE`, and the peer
+    /// never learns the reason.
+    pub(crate) fn initial_window(self) -> u64 {
+        ETHERNET_WINDOW * u64::from(self.bytes) / u64::from(ETHERNET)
     }
 }
 

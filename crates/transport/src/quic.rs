@@ -106,6 +106,7 @@ fn transport_config(
     // The watchdog sends the keep-alives and times out first. QUIC uses the lower of both ends' idle timeouts,
     // so this one must allow for the low-power interval.
     let idle_timeout = config.keep_alive.max(LOW_POWER_INTERVAL) + config.idle_timeout * 2;
+    let mtu = mtus.limit(remote);
     let mut transport = TransportConfig::default();
     transport
         .max_idle_timeout(IdleTimeout::try_from(idle_timeout).ok())
@@ -116,8 +117,8 @@ fn transport_config(
         .send_window(u64::from(config.base_window))
         .datagram_receive_buffer_size(Some(config.datagram_buffer))
         .datagram_send_buffer_size(config.datagram_buffer)
-        .congestion_controller_factory(config.congestion_control.factory())
-        .mtu_discovery_config(mtus.discovery(remote))
+        .congestion_controller_factory(config.congestion_control.factory(mtu.initial_window()))
+        .mtu_discovery_config(mtu.discovery())
         .enable_segmentation_offload(true);
     transport
 }
