@@ -9,12 +9,15 @@
 #![allow(clippy::print_stdout, clippy::cast_precision_loss, reason = "a benchmark prints its figures")]
 
 use std::error::Error;
+use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel::{Channel, Incoming, Mesh, Subscription};
+use peerchannel_content::{ContentEvent, ContentOptions, Contents};
 use peerchannel_simnet::{Conditions, Network};
+use tempfile::TempDir;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -35,6 +38,8 @@ const ROWS: &[&str] = &[
     "members=7,rtt=80,loss=1",
     "members=7,mbit=50,up=10",
     "members=7,last_up=1",
+    "members=7,file=25",
+    "members=17,file=25",
 ];
 
 const WARM_UP: Duration = Duration::from_secs(6);
@@ -55,6 +60,8 @@ struct Row {
     /// The rate at which each publisher offers them. By default, as fast as they are accepted.
     offer: Option<u32>,
     publishers: u8,
+    /// The size in MB of a file that the first member offers, instead of publishing in the busy channel.
+    file: Option<u32>,
     /// The interval between chat messages, in ms.
     chat: u32,
     /// The round-trip time in ms, and the share of lost packets in percent.
@@ -72,6 +79,7 @@ impl Row {
             bytes: 8000,
             offer: None,
             publishers: 1,
+            file: None,
             chat: 50,
             rtt: 2,
             loss: 0,
@@ -86,6 +94,7 @@ impl Row {
                 "bytes" => row.bytes = value.parse()?,
                 "offer" => row.offer = Some(value.parse()?),
                 "publishers" => row.publishers = value.parse()?,
+                "file" => row.file = Some(value.parse()?),
                 "chat" => row.chat = value.parse()?,
                 "rtt" => row.rtt = value.parse()?,
                 "loss" => row.loss = value.parse()?,
@@ -122,17 +131,24 @@ async fn run(row: Row) -> Result<String, Box<dyn Error>> {
     let began = Instant::now();
     let end = began + WARM_UP + MEASURED;
     let chat_interval = Duration::from_millis(row.chat.into());
-    let mut rates = JoinSet::new();
     let mut delays = JoinSet::new();
     for mesh in &members[usize::from(row.publishers)..] {
-        rates.spawn(read_rate(mesh.channel("busy").subscribe(), began + WARM_UP));
         delays.spawn(read_delays(mesh.channel("chat").subscribe(), began, chat_interval));
     }
     let mut publishers = JoinSet::new();
     publishers.spawn(publish(members[0].channel("chat"), 64, chat_interval, end));
-    let interval = Duration::from_micros(row.offer.map_or(0, |mbit| u64::from(row.bytes * 8 / mbit)));
-    for mesh in &members[..usize::from(row.publishers)] {
-        publishers.spawn(publish(mesh.channel("busy"), row.bytes as usize, interval, end + DRAIN));
+    let mut rates = JoinSet::new();
+    if let Some(megabytes) = row.file {
+        rates.spawn(FileTransfer::start(&members, megabytes).await?.rate());
+    } else {
+        let (publishing, reading) = members.split_at(row.publishers.into());
+        for mesh in reading {
+            rates.spawn(read_rate(mesh.channel("busy").subscribe(), began + WARM_UP));
+        }
+        let interval = Duration::from_micros(row.offer.map_or(0, |mbit| u64::from(row.bytes * 8 / mbit)));
+        for mesh in publishing {
+            publishers.spawn(publish(mesh.channel("busy"), row.bytes as usize, interval, end + DRAIN));
+        }
     }
     sleep(WARM_UP).await;
     let (warm_duplicates, warm_delivered) = count_messages(&members).await?;
@@ -203,6 +219,46 @@ async fn read_rate(mut subscription: Subscription, from: Instant) -> f64 {
         }
     }
     bytes as f64 * 8e-6 / MEASURED.as_secs_f64()
+}
+
+/// A file that the first member offers to all others.
+struct FileTransfer {
+    megabytes: u32,
+    offered: Instant,
+    _sender: Contents,
+    receivers: Vec<Contents>,
+    _folder: TempDir,
+}
+
+impl FileTransfer {
+    async fn start(members: &[Mesh], megabytes: u32) -> Result<Self, Box<dyn Error>> {
+        let folder = tempfile::tempdir()?;
+        let mut receivers = Vec::new();
+        for mesh in &members[1..] {
+            let inbox = folder.path().join(mesh.node_id().to_string());
+            fs::create_dir(&inbox)?;
+            receivers.push(Contents::new(mesh.channel("files"), ContentOptions::receive_into(inbox)));
+        }
+        let path = folder.path().join("file");
+        File::create(&path)?.set_len(u64::from(megabytes) * 1_000_000)?;
+        let sender = Contents::new(members[0].channel("files"), ContentOptions::default());
+        sender.offer(path).await?;
+        Ok(Self { megabytes, offered: Instant::now(), _sender: sender, receivers, _folder: folder })
+    }
+
+    /// Returns the Mbit/s from the offer until the last member has stored the file, or 0 if a download fails.
+    async fn rate(mut self) -> f64 {
+        for receiver in &mut self.receivers {
+            loop {
+                match receiver.next().await {
+                    Some(ContentEvent::Received { .. }) => break,
+                    Some(ContentEvent::Failed { .. }) | None => return 0.0,
+                    Some(_) => {}
+                }
+            }
+        }
+        f64::from(self.megabytes) * 8.0 / self.offered.elapsed().as_secs_f64()
+    }
 }
 
 /// Returns the delays of the chat messages that were due after the warm-up.

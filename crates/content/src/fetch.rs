@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use peerchannel::{Channel, MemberStream, NodeId};
@@ -14,17 +14,21 @@ use crate::bits::Bits;
 use crate::frames::{self, FrameBody};
 use crate::object::{Object, Rejected};
 use crate::offer::Receipt;
+use crate::picker::Picker;
 use crate::refusal::Refusal;
 use crate::stall::no_answer;
 
 /// Maximum number of members from which one object is fetched concurrently.
 const SOURCES_MAX: usize = 4;
 
-/// Bounds on the number of piece requests in flight to one member. `AHEAD_MIN` corresponds to 1 MiB, and
-/// `AHEAD_MAX` to 8 MiB. Within these bounds, this node requests about as many pieces as the member delivers
-/// in two round trips.
-const AHEAD_MIN: usize = 4;
+/// Maximum number of piece requests in flight to one member: 8 MiB.
 const AHEAD_MAX: usize = 32;
+
+/// Time for which a member has requests queued, besides two round trips. It covers reading and verifying a piece.
+///
+/// A longer queue would delay the member's announcements, which share the stream with its pieces, and would keep
+/// pieces from faster sources.
+const QUEUE_TIME: Duration = Duration::from_millis(200);
 
 /// Timeout for a source to send a requested piece (a guess: 256 KiB at 10 KiB/s).
 const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -64,24 +68,41 @@ pub(crate) struct Dialer {
     pub(crate) cause: watch::Sender<Option<String>>,
 }
 
-/// An estimator of how many piece requests to keep in flight to one member, based on the bandwidth-delay
-/// product.
+/// What the tasks of a download's sources share.
+#[derive(Clone)]
+struct Download {
+    object: Arc<Object>,
+    picker: Arc<Mutex<Picker>>,
+    stored: Stored,
+}
+
+impl Download {
+    fn picker(&self) -> MutexGuard<'_, Picker> {
+        self.picker.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The number of piece requests to keep in flight to one member: as many as it has delivered within the `horizon`.
 struct Pipeline {
-    rtt: Duration,
-    /// Arrival times of the pieces received in the last two round trips.
+    horizon: Duration,
     arrivals: VecDeque<Instant>,
 }
 
 impl Pipeline {
+    fn new(rtt: Duration) -> Self {
+        Self { horizon: 2 * rtt + QUEUE_TIME, arrivals: VecDeque::new() }
+    }
+
     fn note_piece(&mut self, now: Instant) {
-        self.arrivals.retain(|arrival| now - *arrival < 2 * self.rtt);
-        if self.arrivals.len() < AHEAD_MAX - AHEAD_MIN {
-            self.arrivals.push_back(now);
+        self.arrivals.retain(|arrival| now - *arrival < self.horizon);
+        if self.arrivals.len() == AHEAD_MAX {
+            self.arrivals.pop_front();
         }
+        self.arrivals.push_back(now);
     }
 
     fn depth(&self) -> usize {
-        AHEAD_MIN + self.arrivals.len().saturating_sub(1)
+        self.arrivals.len().max(1)
     }
 }
 
@@ -153,12 +174,14 @@ pub(crate) async fn fetch(
 ) -> io::Result<Sources> {
     let stored = watch::Sender::new(None);
     let mut here = object.here.subscribe();
+    let picker = Arc::new(Mutex::new(Picker::new(here.borrow().clone())));
+    let download = Download { object: object.clone(), picker, stored: stored.subscribe() };
     let mut sources: JoinSet<(NodeId, Ended)> = JoinSet::new();
     let mut busy: Vec<NodeId> = Vec::new();
     let mut known: BTreeMap<NodeId, Retry> = BTreeMap::new();
     if let Some(stream) = first {
         busy.push(stream.member());
-        sources.spawn(from(object.clone(), stream, stored.subscribe()));
+        sources.spawn(from(download.clone(), stream));
     }
     let (mut count, mut moved) = (0, Instant::now());
     while !object.is_complete() {
@@ -181,7 +204,7 @@ pub(crate) async fn fetch(
                 waiting = Some(waiting.map_or(again, |soonest: Instant| soonest.min(again)));
             } else if busy.len() < SOURCES_MAX {
                 busy.push(holder);
-                sources.spawn(dial(object.clone(), dialer.clone(), holder, stored.subscribe()));
+                sources.spawn(dial(download.clone(), dialer.clone(), holder));
             }
         }
         let wake = waiting.unwrap_or(now + BACKOFF_MAX);
@@ -210,7 +233,7 @@ pub(crate) async fn fetch(
     Ok(Sources { tasks: sources, stored })
 }
 
-async fn dial(object: Arc<Object>, dialer: Dialer, holder: NodeId, stored: Stored) -> (NodeId, Ended) {
+async fn dial(download: Download, dialer: Dialer, holder: NodeId) -> (NodeId, Ended) {
     // A dial with introductions may outlast the time after which a stall is reported.
     dialer.cause.send_modify(|cause| _ = cause.get_or_insert_with(|| no_answer(holder)));
     let mut stream = match dialer.channel.open_stream(holder).await {
@@ -223,46 +246,43 @@ async fn dial(object: Arc<Object>, dialer: Dialer, holder: NodeId, stored: Store
     dialer.cause.send_replace(None);
     let asked = timeout(
         PIECE_TIMEOUT,
-        frames::write(&mut stream, FrameBody::Fetch(object.info.key().to_vec().into())),
+        frames::write(&mut stream, FrameBody::Fetch(download.object.info.key().to_vec().into())),
     );
     if !matches!(asked.await, Ok(Ok(()))) {
         return (holder, Ended::Busy);
     }
-    from(object, stream, stored).await
+    from(download, stream).await
 }
 
 /// Fetches pieces from the member at the other end of `stream`, until that member has no piece that this node
 /// lacks. Then releases any unanswered piece requests, so that other members can be asked for those pieces.
-async fn from(object: Arc<Object>, stream: MemberStream, stored: Stored) -> (NodeId, Ended) {
+async fn from(download: Download, stream: MemberStream) -> (NodeId, Ended) {
     let holder = stream.member();
     let mut asked = Vec::new();
-    let ended = take(&object, stream, &mut asked, stored).await;
-    for index in asked {
-        object.release_request(index);
-    }
+    let ended = take(&download, stream, &mut asked).await;
+    download.picker().remove_source(holder, &asked);
+    // Wake the tasks of the other sources.
+    download.object.here.send_modify(|_| ());
     (holder, ended.unwrap_or(Ended::Busy))
 }
 
-async fn take(
-    object: &Arc<Object>,
-    stream: MemberStream,
-    asked: &mut Vec<u64>,
-    mut stored: Stored,
-) -> io::Result<Ended> {
-    let mut pipeline = Pipeline { rtt: stream.rtt(), arrivals: VecDeque::new() };
+async fn take(download: &Download, stream: MemberStream, asked: &mut Vec<u64>) -> io::Result<Ended> {
+    let object = &download.object;
+    let holder = stream.member();
+    let mut pipeline = Pipeline::new(stream.rtt());
     let (mut reading, mut writing) = tokio::io::split(stream);
     let mut here = object.here.subscribe();
-    let mut theirs = match timeout(PIECE_TIMEOUT, frames::read(&mut reading)).await?? {
+    let theirs = match timeout(PIECE_TIMEOUT, frames::read(&mut reading)).await?? {
         Some(FrameBody::Pieces(pieces)) => Bits::from_bytes(&pieces, object.info.pieces()),
         _ => return Ok(Ended::Busy),
     };
+    download.picker().add_source(holder, theirs);
     // Time of the last piece, or of the first request sent after the pipeline was empty.
     let mut since = Instant::now();
     let mut next = Box::pin(next(&mut reading));
     loop {
-        while asked.len() < pipeline.depth()
-            && let Some(index) = object.request_piece(&theirs)
-        {
+        while asked.len() < pipeline.depth() {
+            let Some(index) = download.picker().pick(holder) else { break };
             if asked.is_empty() {
                 since = Instant::now();
             }
@@ -271,6 +291,7 @@ async fn take(
         }
         if object.is_complete() {
             // A direct sender reports this frame as delivery, so it must wait for the rename.
+            let mut stored = download.stored.clone();
             let receipt = stored.wait_for(Option::is_some).await.ok().and_then(|receipt| receipt.clone());
             let Some(receipt) = receipt else { return Ok(Ended::Done) };
             let all = object.here.borrow().to_bytes();
@@ -288,7 +309,7 @@ async fn take(
             frame = &mut next => {
                 let (frame, reading) = frame;
                 match frame? {
-                    Some(FrameBody::Have(index)) => _ = theirs.insert(index),
+                    Some(FrameBody::Have(index)) => download.picker().add_piece(holder, index),
                     Some(FrameBody::Piece(piece)) => {
                         let Some(place) = asked.iter().position(|index| *index == piece.index) else {
                             return Ok(Ended::Forger);
@@ -327,6 +348,20 @@ mod tests {
     use peerchannel::Mesh;
 
     use super::*;
+
+    #[test]
+    fn pipeline_depth_follows_the_rate_of_the_source() {
+        let mut pipeline = Pipeline::new(Duration::from_millis(50));
+        let mut now = Instant::now();
+        assert_eq!(pipeline.depth(), 1);
+        for (interval_ms, depth) in [(100, 3), (1, AHEAD_MAX), (800, 1)] {
+            for _ in 0..100 {
+                now += Duration::from_millis(interval_ms);
+                pipeline.note_piece(now);
+            }
+            assert_eq!(pipeline.depth(), depth, "with a piece every {interval_ms} ms");
+        }
+    }
 
     #[tokio::test]
     async fn redial_backoff_is_measured_from_the_time_that_the_source_failed() {

@@ -85,6 +85,7 @@ mod object;
 mod offer;
 mod partial;
 mod permissions;
+mod picker;
 mod recent;
 mod refusal;
 mod replace;

@@ -12,7 +12,6 @@ use bao_tree::io::sync::{decode_ranges, encode_ranges_validated, outboard};
 use bao_tree::io::{DecodeError, EncodeError};
 use bao_tree::{BaoTree, BlockSize, ChunkNum, ChunkRanges};
 use positioned_io::{Cursor, RandomAccessFile, ReadAt};
-use rand::seq::IteratorRandom as _;
 use tokio::sync::watch;
 
 use crate::bits::Bits;
@@ -32,12 +31,6 @@ use crate::versions::{Record, Version, Versions};
 const PIECE_CHUNKS: u64 = PIECE / 1024;
 const BLOCK: BlockSize = BlockSize::from_chunk_log(PIECE_CHUNKS.ilog2() as u8);
 
-/// Number of missing pieces among which the next piece to request is chosen (a guess).
-///
-/// The downloader picks at random among the first `WINDOW` missing pieces. Concurrent receivers therefore
-/// fetch different pieces, which they can then exchange with each other.
-const WINDOW: usize = 32;
-
 /// Number of consecutive read errors after which a file is considered unreadable (a guess).
 const FAULTS_MAX: u8 = 8;
 
@@ -54,8 +47,6 @@ pub(crate) struct Object {
     tree: Mutex<PreOrderMemOutboard>,
     /// The pieces that are available locally.
     pub(crate) here: watch::Sender<Bits>,
-    // The pieces that have been requested from a source or are already available.
-    asked: Mutex<Bits>,
     // The path of an object that already existed locally.
     path: PathBuf,
     // The temporary files of an object that is being downloaded.
@@ -155,7 +146,6 @@ impl Object {
             modes: Modes::default(),
             storage: RwLock::new(storage),
             tree: Mutex::new(tree),
-            asked: Mutex::default(),
             path: path.to_owned(),
             partial: None,
             faults: AtomicU8::new(0),
@@ -271,7 +261,6 @@ impl Object {
             storage: RwLock::new(Storage::Open(RandomAccessFile::try_new(file)?)),
             tree: Mutex::new(empty_tree(info.size, info.id)),
             here: watch::Sender::new(Bits::none(pieces)),
-            asked: Mutex::new(Bits::none(pieces)),
             path: PathBuf::new(),
             partial: Some(partial),
             faults: AtomicU8::new(0),
@@ -300,8 +289,6 @@ impl Object {
         let right: Vec<u64> =
             noted.without(&Bits::default()).filter(|index| self.prove(*index).is_ok()).collect();
         self.here.send_modify(|here| right.iter().for_each(|index| _ = here.insert(*index)));
-        let mut asked = self.lock_asked();
-        right.into_iter().for_each(|index| _ = asked.insert(index));
     }
 
     /// Saves the hash tree and the available pieces, so that a later run can resume.
@@ -414,24 +401,6 @@ impl Object {
         Ok(())
     }
 
-    /// Picks the next piece to request from a member, and marks it as requested. `theirs` is the set of
-    /// pieces that the member has. Pieces that were already requested are skipped.
-    pub(crate) fn request_piece(&self, theirs: &Bits) -> Option<u64> {
-        let mut asked = self.lock_asked();
-        let index = theirs.without(&asked).take(WINDOW).choose(&mut rand::rng())?;
-        asked.insert(index);
-        Some(index)
-    }
-
-    /// Releases a request that its source did not answer, so that another source can be asked.
-    pub(crate) fn release_request(&self, index: u64) {
-        if !self.here.borrow().contains(index) {
-            self.lock_asked().remove(index);
-            // Wake the tasks of the other sources.
-            self.here.send_modify(|_| ());
-        }
-    }
-
     /// Unlocks the temporary files of a failed download, so that a later attempt can resume. Deletes them if
     /// no piece was received.
     pub(crate) fn discard(&self) {
@@ -531,10 +500,6 @@ impl Object {
     fn lock_tree(&self) -> MutexGuard<'_, PreOrderMemOutboard> {
         self.tree.lock().unwrap_or_else(PoisonError::into_inner)
     }
-
-    fn lock_asked(&self) -> MutexGuard<'_, Bits> {
-        self.asked.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Storage {
@@ -602,8 +567,11 @@ mod tests {
     }
 
     fn fetch_rest(copy: &Object, whole: &Object) -> usize {
-        let missing = std::iter::from_fn(|| copy.request_piece(&whole.here.borrow()));
-        missing.map(|index| copy.write(index, &whole.read(index).unwrap()).unwrap()).count()
+        let missing: Vec<u64> = whole.here.borrow().without(&copy.here.borrow()).collect();
+        for index in missing.iter().rev() {
+            copy.write(*index, &whole.read(*index).unwrap()).unwrap();
+        }
+        missing.len()
     }
 
     #[test]
@@ -725,9 +693,7 @@ mod tests {
             let whole = Object::open(&path).unwrap().0;
             assert_eq!(whole.info.id.hash(), bao_tree::blake3::hash(&fs::read(&path).unwrap()));
             let copy = receive(&whole, folder.path()).unwrap();
-            while let Some(index) = copy.request_piece(&whole.here.borrow()) {
-                copy.write(index, &whole.read(index).unwrap()).unwrap();
-            }
+            fetch_rest(&copy, &whole);
             assert!(copy.is_complete(), "{size}");
             let written = copy.finish(u64::MAX, Placement::Beside).unwrap();
             assert_eq!(written.file_name().unwrap(), "some file (2).bin");
@@ -768,9 +734,6 @@ mod tests {
         let again = receive(&whole, folder.path()).unwrap();
         let here: Vec<u64> = again.here.borrow().without(&Bits::default()).collect();
         assert_eq!(here, [0, 3], "the damaged one is fetched again");
-        let mut missing: Vec<u64> =
-            std::iter::from_fn(|| again.request_piece(&whole.here.borrow())).collect();
-        missing.sort_unstable();
-        assert_eq!(missing, [1, 2]);
+        assert_eq!(fetch_rest(&again, &whole), 2);
     }
 }
