@@ -38,6 +38,8 @@ macro_rules! both_directions {
 
 mod before_0_2;
 mod before_0_3;
+#[cfg(target_os = "linux")]
+mod lines;
 mod since_0_2;
 mod since_0_3;
 mod since_0_4;
