@@ -17,13 +17,20 @@ pub(crate) const DATAGRAM_MAX: u16 = 9000 - HEADERS;
 const ETHERNET: u16 = 1500 - HEADERS;
 
 /// The largest QUIC datagram that quinn puts into such a packet, after its header, its tag and the frame's header.
-pub(crate) const ETHERNET_DATAGRAM: usize = ETHERNET as usize - 38;
+pub(crate) const ETHERNET_DATAGRAM: usize = ETHERNET as usize - 35;
 
 /// The bytes of an IPv6 and a UDP header.
 const HEADERS: u16 = 48;
 
-/// The UDP payload with which every connection starts.
-const QUIC_MIN: u16 = 1200;
+/// Minimum MTU increase in bytes for which quinn sends a probe.
+///
+/// It is just above half of the range between QUIC's minimum of 1200 bytes and [`ETHERNET`]. So quinn probes the latter
+/// first, and falls back to 1325 bytes. By default, it sends four probes from each end of every connection (measured:
+/// 11 KB of the 20 KB that a new connection costs), and a node connects to many candidates that it does not keep.
+///
+/// Reaching [`DATAGRAM_MAX`] takes six probes. A larger step would skip Ethernet's size, which may be the limit of the
+/// path, and is that of releases up to 0.4.0.
+const STEP: u16 = 127;
 
 /// quinn's initial congestion window in bytes.
 const ETHERNET_WINDOW: u64 = 12_000;
@@ -56,20 +63,13 @@ pub(crate) struct MtuLimit {
 }
 
 impl MtuLimit {
-    /// Configures MTU discovery to send few probes.
-    ///
-    /// By default, quinn sends four from each end of every connection (measured: 11 KB of the 20 KB that a new
-    /// connection costs), and a node connects to many candidates that it does not keep. With a minimum step of just
-    /// above half of the range, it probes the limit first, and falls back to the middle of the range. Only a LAN with
-    /// jumbo frames needs a finer search, because the path may be ordinary Ethernet.
     pub(crate) fn discovery(self) -> Option<MtuDiscoveryConfig> {
         // A tunnel's path changes without QUIC's knowledge, so a discovered MTU would not last.
         if is_virtual(self.remote) {
             return None;
         }
-        let expected = if self.remote.ip().to_canonical().is_loopback() { self.bytes } else { ETHERNET };
         let mut discovery = MtuDiscoveryConfig::default();
-        discovery.upper_bound(self.bytes).minimum_change((expected - QUIC_MIN) / 2 + 1);
+        discovery.upper_bound(self.bytes).minimum_change(STEP);
         Some(discovery)
     }
 

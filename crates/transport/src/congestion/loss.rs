@@ -34,7 +34,7 @@ const LOSSY_MAX: Duration = Duration::from_secs(20);
 /// loss.
 const LOSS_RATE_MAX: f64 = 0.05;
 
-/// Number of bytes over which the moving average of the loss rate is taken: about 200 packets.
+/// Number of bytes over which the moving average of the loss rate is taken: about 200 packets on Ethernet.
 const LOSS_MEMORY_BYTES: f64 = 256.0 * 1024.0;
 
 /// Size in bytes from which a packet's RTT is sampled. Smaller packets cross a slow link sooner, and their
