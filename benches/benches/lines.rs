@@ -38,6 +38,7 @@ const ROWS: &[&str] = &[
     "members=7,rtt=80,loss=1",
     "members=7,mbit=50,up=10",
     "members=7,last_up=1",
+    "members=2,file=10,mbit=5,rtt=200",
     "members=7,file=25",
     "members=17,file=25",
 ];

@@ -73,11 +73,11 @@ usage: cargo xtask COMMAND
                                  or the message store beside fjall
   bench cursor [--quick]         the size and the cost of a cursor after a million publishers
   bench memory [--quick]         the memory of long-running members after 80,000 one-shot publishers
-  bench lines [ROW...] [--only SYSTEM,...]
+  bench lines [ROW...] [--sweep] [--only SYSTEM,...]
                                  throughput and fairness on slow lines, beside zenoh and NATS (needs
                                  iproute2 and nats-server); --check as above
   bench lines --simulated [ROW...]
-                                 the same for this library alone in virtual time, also with delay and loss
+                                 the same for this library alone in virtual time, and for file transfers
   bench rights                   what limited rights cost in throughput
   bench one-shot [publish|request|members]... [--calls N] [--archive] [--password] [--command FILE]
                                  500 calls in a row on the default resolver, in network namespaces

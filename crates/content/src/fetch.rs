@@ -21,7 +21,9 @@ use crate::stall::no_answer;
 /// Maximum number of members from which one object is fetched concurrently.
 const SOURCES_MAX: usize = 4;
 
-/// Maximum number of piece requests in flight to one member: 8 MiB.
+/// Bounds on the number of piece requests in flight to one member. With a single one, its line would be idle for a
+/// round trip after each piece. The maximum corresponds to 8 MiB.
+const AHEAD_MIN: usize = 2;
 const AHEAD_MAX: usize = 32;
 
 /// Time for which a member has requests queued, besides two round trips. It covers reading and verifying a piece.
@@ -102,7 +104,7 @@ impl Pipeline {
     }
 
     fn depth(&self) -> usize {
-        self.arrivals.len().max(1)
+        self.arrivals.len().max(AHEAD_MIN)
     }
 }
 
@@ -353,8 +355,8 @@ mod tests {
     fn pipeline_depth_follows_the_rate_of_the_source() {
         let mut pipeline = Pipeline::new(Duration::from_millis(50));
         let mut now = Instant::now();
-        assert_eq!(pipeline.depth(), 1);
-        for (interval_ms, depth) in [(100, 3), (1, AHEAD_MAX), (800, 1)] {
+        assert_eq!(pipeline.depth(), AHEAD_MIN);
+        for (interval_ms, depth) in [(100, 3), (1, AHEAD_MAX), (800, AHEAD_MIN)] {
             for _ in 0..100 {
                 now += Duration::from_millis(interval_ms);
                 pipeline.note_piece(now);

@@ -1,7 +1,7 @@
 //! The choice of the piece that a download requests next from each of its sources.
 //!
 //! As in BitTorrent, it is the *rarest* piece: the one that the fewest sources have. A receiver thus asks the sender
-//! only for what no other source has, and the sender's uplink carries each piece about once.
+//! first for what no other source has, and the sender's uplink carries few pieces twice.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +15,9 @@ use crate::bits::Bits;
 /// Among equally rare pieces the choice is random, so the larger the window, the fewer receivers request the same
 /// one. The limit bounds the time that a choice takes.
 const WINDOW: usize = 1024;
+
+/// The window while a download has one source. It has nobody to trade with, and disks are faster in sequence.
+const LONE_WINDOW: usize = 32;
 
 pub(crate) struct Picker {
     /// The pieces that this node has, or has requested.
@@ -50,7 +53,8 @@ impl Picker {
 
     /// Chooses a piece to request from `source`, which is then not chosen again.
     pub(crate) fn pick(&mut self, source: NodeId) -> Option<u64> {
-        let candidates: Vec<u64> = self.sources.get(&source)?.without(&self.claimed).take(WINDOW).collect();
+        let window = if self.sources.len() > 1 { WINDOW } else { LONE_WINDOW };
+        let candidates: Vec<u64> = self.sources.get(&source)?.without(&self.claimed).take(window).collect();
         let copies = |index: u64| self.sources.values().filter(|pieces| pieces.contains(index)).count();
         let fewest = candidates.iter().map(|index| copies(*index)).min()?;
         let index =
