@@ -4,6 +4,7 @@
 //! slowest reader and the chat's delay, for each system. docs/internals/performance.md has the method.
 
 mod client;
+mod delay;
 mod member;
 mod network;
 mod row;
@@ -11,7 +12,7 @@ mod run;
 
 use std::process::ExitCode;
 
-use self::row::{DEFAULT_ROWS, Row};
+use self::row::{DEFAULT_ROWS, Row, SWEEP};
 use self::run::Figures;
 use crate::contender::Result;
 use crate::systems::System;
@@ -19,15 +20,19 @@ use crate::systems::System;
 const SYSTEMS: [System; 3] = [System::Ours, System::Zenoh, System::Nats];
 
 const USAGE: &str = "\
-usage: rivals lines [ROW...] [--only SYSTEM,...] [--check]
+usage: rivals lines [ROW...] [--sweep] [--only SYSTEM,...] [--check]
 
   ROW       settings such as members=17,offer=2; default: the rows that have targets
               members     the number of processes (7)
               mbit        every downlink in Mbit/s (10)
               up          every uplink in Mbit/s (as mbit)
               bytes       the size of the busy channel's messages (8000)
-              offer       their rate in Mbit/s (as fast as they are accepted)
+              offer       their rate in Mbit/s, or 0 for only the chat (as fast as they are accepted)
               publishers  the number of members that publish them (1)
+              rtt         the round-trip time in ms, without queues (0)
+              loss        the percentage of packets that are lost at random (0)
+              cut         the number of readers whose lines fail during the run; they do not count (0)
+  --sweep   rows that vary each setting
   --only    these systems: ours, zenoh, nats
   --check   exit with 1 if a target is missed
 ";
@@ -59,6 +64,11 @@ fn parse(args: &[&str]) -> Result<Options> {
     while let Some(&arg) = args.next() {
         match arg {
             "--check" => options.check = true,
+            "--sweep" => {
+                for row in SWEEP {
+                    options.rows.push(row.parse()?);
+                }
+            }
             "--only" => {
                 let names = args.next().ok_or("--only needs a value")?;
                 options.systems = names.split(',').map(parse_system).collect::<Result<_>>()?;

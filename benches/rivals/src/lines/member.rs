@@ -117,6 +117,9 @@ async fn publish_chat(client: &Client, start: Duration) -> Result<()> {
 }
 
 async fn publish_busy(client: &Client, row: &Row, start: Duration) -> Result<()> {
+    if row.offer == Some(0) {
+        return Ok(());
+    }
     let body = Bytes::from(vec![7; usize::try_from(row.bytes)?]);
     let interval = row.offer.map_or(Duration::ZERO, |mbit| Duration::from_micros(8) * row.bytes / mbit);
     let mut due = start;

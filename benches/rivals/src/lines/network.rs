@@ -8,6 +8,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::process::Command;
 
+use super::delay;
 use super::row::Row;
 use crate::contender::Result;
 use crate::spawn::UNSHARE;
@@ -39,7 +40,38 @@ pub(super) fn build(row: &Row) -> Result<()> {
             );
         }
     }
+    if !row.rtt.is_zero() || row.loss_percent > 0 {
+        add_delay(row)?;
+    }
     Ok(())
+}
+
+/// Routes every packet that arrives from a line through the delay device, and from there to its destination.
+fn add_delay(row: &Row) -> Result<()> {
+    delay::start(row.rtt / 2, row.loss_percent)?;
+    for interface in ["all", delay::DEVICE] {
+        fs::write(format!("/proc/sys/net/ipv4/conf/{interface}/rp_filter"), "0")?;
+    }
+    ip(&format!("link set {} mtu 1500 txqueuelen 10000 up", delay::DEVICE))?;
+    ip(&format!("route add default dev {} table 100", delay::DEVICE))?;
+    for number in 0..=row.members {
+        ip(&format!("rule add iif line{number} table 100"))?;
+    }
+    Ok(())
+}
+
+/// Silently drops all packets to and from a host.
+pub(super) fn cut(number: u8) -> Result<()> {
+    ip(&format!("rule add priority 1 from {} blackhole", address(number)))?;
+    ip(&format!("rule add priority 1 to {} blackhole", address(number)))
+}
+
+fn ip(args: &str) -> Result<()> {
+    if Command::new("ip").args(args.split(' ')).status()?.success() {
+        Ok(())
+    } else {
+        Err(format!("`ip {args}` failed").into())
+    }
 }
 
 /// Returns a command that runs `program` on a host.

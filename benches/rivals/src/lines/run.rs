@@ -17,6 +17,9 @@ use crate::systems::System;
 /// Time for the members to link up, after the last has started.
 const SETTLE: Duration = Duration::from_secs(8);
 
+/// Time in the measured period after which the lines of a row's `cut` fail.
+const BEFORE_CUT: Duration = Duration::from_secs(2);
+
 /// The result of a run.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Figures {
@@ -60,10 +63,15 @@ pub(super) fn main(system: System, row: &Row) -> Result<()> {
     }
     thread::sleep(SETTLE + WARM_UP);
     let before = CpuTicks::read()?;
-    thread::sleep(MEASURED);
+    thread::sleep(BEFORE_CUT);
+    let first_reader = row.publishers + row.cut;
+    for number in row.publishers..first_reader {
+        network::cut(number)?;
+    }
+    thread::sleep(MEASURED - BEFORE_CUT);
     let busy_cpu_percent = CpuTicks::read()?.busy_percent_since(&before);
     let mut readings = Vec::new();
-    for reader in &mut members[usize::from(row.publishers)..] {
+    for reader in &mut members[usize::from(first_reader)..] {
         readings.push(serde_json::from_str(&reader.read_line()?)?);
     }
     println!("{}", serde_json::to_string(&summarize(&readings, busy_cpu_percent))?);
