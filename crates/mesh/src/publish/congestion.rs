@@ -13,6 +13,7 @@
 //! See docs/protocol.md section 4.17.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use peerchannel_wire::limits::BATCH_BYTES_MAX;
@@ -93,7 +94,7 @@ struct Backlog {
     has_unseeded: bool,
     /// Whether the next message is so large that a tree would delay it, even if it is the only one.
     is_chunked: bool,
-    /// Whether members beyond the neighbors are behind.
+    /// Whether members beyond the neighbors are behind, or there is no neighbor yet.
     is_mesh_late: bool,
 }
 
@@ -187,19 +188,21 @@ impl Publisher {
         // A roll call crosses the whole mesh twice, so it gets a second more.
         let mut calls =
             self.roll_calls.iter().filter(|call| !call.count && *call.messages.stream() == stream);
+        // What a node publishes before it has a neighbor reaches the mesh as one burst. An outbox needs it in batches.
+        let is_alone = is_alone(env);
         let backlog = Backlog {
             bytes: outgoing.gathered_bytes(),
             // The batches of a live feed wait for a link instead, which skips those that are too old.
-            has_unseeded: outgoing.max_delay.is_none() && env.broadcast.has_unseeded(&stream),
+            has_unseeded: outgoing.max_delay.is_none() && !is_alone && env.broadcast.has_unseeded(&stream),
             is_chunked: outgoing.next_size().is_some_and(is_sent_in_chunks),
-            is_mesh_late: calls.any(|call| now.since(call.since) >= SECOND + ack_timeout(env)),
+            is_mesh_late: is_alone || calls.any(|call| now.since(call.since) >= SECOND + ack_timeout(env)),
         };
         match outgoing.congestion.decide(now, &mut publishing.push_window, backlog) {
-            // A leaving node sends all that it has, for its links to drain.
+            // No further message will fill the batch, and a node without neighbors leaves at once.
             Sending::WaitUntil(_)
-                if env.cx.leaving != Leaving::No && now >= outgoing.congestion.swarmed_until =>
+                if env.cx.leaving != Leaving::No && now < outgoing.congestion.swarmed_until =>
             {
-                Sending::Push(BATCH_BYTES_MAX)
+                Sending::Swarm(BATCH_BYTES_MAX)
             }
             sending => sending,
         }
@@ -253,9 +256,22 @@ impl Publisher {
 ///
 /// Members on one host share no line but a processor, for which pushing is cheaper.
 fn is_controlled(env: &Env<'_>) -> bool {
+    if is_alone(env) {
+        let addresses = &env.cx.me.addresses;
+        let is_loopback_only = !addresses.is_empty() && addresses.iter().all(is_loopback);
+        return env.cx.config.trees && !env.cx.config.standalone && !is_loopback_only;
+    }
     env.cx.config.trees
-        && env.links.flooding().any(|link| !link.address.ip().to_canonical().is_loopback())
+        && env.links.flooding().any(|link| !is_loopback(&link.address))
         && env.links.flooding().any(|link| link.features.contains(Features::SWARM))
+}
+
+fn is_loopback(address: &SocketAddr) -> bool {
+    address.ip().to_canonical().is_loopback()
+}
+
+fn is_alone(env: &Env<'_>) -> bool {
+    env.links.flooding().next().is_none()
 }
 
 fn ack_timeout(env: &Env<'_>) -> Duration {

@@ -84,6 +84,7 @@ impl Broadcast {
 
     pub(crate) fn offer(&mut self, env: &mut Env<'_>, now: Time, to: LinkId, ranges: VecDeque<StreamRange>) {
         self.recovery.offer(env, &mut recovery_parts!(self), now, to, ranges);
+        self.seeding.seed(env, &self.streams, now, &mut self.events);
     }
 
     pub(crate) fn roll_call_peers(

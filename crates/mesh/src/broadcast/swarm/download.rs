@@ -1,7 +1,7 @@
 //! The receiving side of the swarm, which decides what to pull from whom.
 //!
 //! A link with room in its pipeline pulls the oldest piece that it has offered, unless this node has that piece or
-//! expects it on another link. The streams of a link take turns.
+//! expects it on another link. The streams of a link take turns, and so do the links if the downlink is full.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use peerchannel_wire::{Sequence, StreamId, StreamRange};
 
 use super::offers::{Offer, Offers, StreamOffers};
 use super::piece::send_pulls;
-use super::pipeline::{Latency, Pipeline};
+use super::pipeline::{Downlink, Latency, Pipeline};
 use super::{Piece, schedule_check};
 use crate::broadcast::baseline::JoinBaseline;
 use crate::broadcast::chunked::ChunkTransfers;
@@ -27,6 +27,9 @@ use crate::time::Time;
 pub(crate) struct Downloads {
     sources: PerLink<Source>,
     latency: Latency,
+    downlink: Downlink,
+    /// The link that pulled last.
+    turn: Option<LinkId>,
 }
 
 #[derive(Debug, Default)]
@@ -60,7 +63,9 @@ impl Downloads {
     pub(crate) fn on_arrival(&mut self, links: &Links, now: Time, from: LinkId, piece: &Piece) {
         let Some(link) = links.get(from) else { return };
         let pipeline = &mut self.sources.of_mut(link).pipeline;
-        pipeline.complete(now, link.rtt, &mut self.latency, |pulled| pulled == piece);
+        if pipeline.complete(now, link.rtt, &mut self.latency, |pulled| pulled == piece) {
+            self.downlink.note_delivery(links, now);
+        }
     }
 
     /// Records that the manifest of a large message has arrived on a link. It is too small to tell the link's rate.
@@ -102,10 +107,14 @@ impl Downloads {
         let is_crowded = chunks.reserved_bytes() > capacity / 2;
         let used = streams.held_bytes() + chunks.reserved_bytes();
         let room = if is_crowded { 0 } else { capacity.saturating_sub(used) };
-        for link in env.links.flooding() {
+        let links = env.links;
+        let turn = self.turn;
+        let later = links.flooding().filter(|link| Some(link.id) > turn);
+        for link in later.chain(links.flooding().filter(|link| Some(link.id) <= turn)) {
             let mut pulls = Vec::new();
             while !self.sources.of(link).offers.is_empty()
                 && self.sources.of(link).pipeline.has_room(now, link.rtt)
+                && self.is_downlink_free(links, now)
             {
                 self.sources.of_mut(link).offers.drop_outdated(streams);
                 let in_turn = self.sources.of(link).offers.in_turn();
@@ -121,10 +130,16 @@ impl Downloads {
                 pulls.push(piece);
             }
             if !pulls.is_empty() {
+                self.turn = Some(link.id);
                 send_pulls(env, link.id, &pulls);
                 schedule_check(env.cx, now);
             }
         }
+    }
+
+    fn is_downlink_free(&self, links: &Links, now: Time) -> bool {
+        let pipelines = self.sources.values().map(|source| &source.pipeline);
+        self.downlink.has_room(links, now, pipelines, &self.latency)
     }
 
     /// Returns the oldest of a stream's `offers` that should be pulled now. `room` is the free space of the hold-back buffer.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::Piece;
 use crate::context::MovingSum;
+use crate::links::Links;
 use crate::time::Time;
 
 /// Maximum number of pieces in flight on a link. With full batches that is 4 MiB, QUIC's largest stream window.
@@ -34,7 +35,20 @@ pub(super) struct Pipeline {
 
 /// The number of pieces that were delivered within [`QUEUE_TIME`] and two round trips.
 #[derive(Debug, Default)]
-pub(super) struct Deliveries(MovingSum);
+struct Deliveries(MovingSum);
+
+/// The limit that all pipelines in one direction share, because they share this node's line.
+///
+/// A dozen QUIC connections that send at once overflow the queue of a slow line, and some of them starve.
+#[derive(Debug, Default)]
+pub(super) struct Line<const IN_FLIGHT_MIN: usize>(Deliveries);
+
+/// The line for seeds. Two may always be in flight, so that it is busy while one is acknowledged.
+pub(super) type Uplink = Line<2>;
+
+/// The line for pulls. Four may always be in flight, because some wait for a neighbor's slow uplink (measured: `cargo
+/// xtask bench lines --simulated members=7,last_up=1`).
+pub(super) type Downlink = Line<4>;
 
 /// The smoothed time that a piece spends in a pipeline, or `None` before the first sample.
 #[derive(Debug, Default)]
@@ -102,7 +116,7 @@ impl Pipeline {
     }
 
     /// Returns the number of pieces that have entered within `age`.
-    pub(super) fn count_recent(&self, now: Time, age: Duration) -> usize {
+    fn count_recent(&self, now: Time, age: Duration) -> usize {
         self.pending.len() - self.pending.partition_point(|(_, entered)| now.since(*entered) >= age)
     }
 
@@ -116,13 +130,35 @@ impl Pipeline {
 }
 
 impl Deliveries {
-    pub(super) fn add(&mut self, now: Time, rtt: Duration) {
+    fn add(&mut self, now: Time, rtt: Duration) {
         self.0.add(now, QUEUE_TIME + 2 * rtt, PIECE);
     }
 
-    pub(super) fn exceeds(&self, now: Time, rtt: Duration, pieces: usize) -> bool {
+    fn exceeds(&self, now: Time, rtt: Duration, pieces: usize) -> bool {
         self.0.get(now, QUEUE_TIME + 2 * rtt) > pieces as u64 * PIECE
     }
+}
+
+impl<const IN_FLIGHT_MIN: usize> Line<IN_FLIGHT_MIN> {
+    pub(super) fn note_delivery(&mut self, links: &Links, now: Time) {
+        self.0.add(now, longest_rtt(links));
+    }
+
+    /// Returns whether another piece may be in flight. Overdue ones do not count, so that frozen neighbors stop no others.
+    pub(super) fn has_room<'a>(
+        &self,
+        links: &Links,
+        now: Time,
+        pipelines: impl Iterator<Item = &'a Pipeline>,
+        latency: &Latency,
+    ) -> bool {
+        let in_flight: usize = pipelines.map(|pipeline| pipeline.count_recent(now, latency.timeout())).sum();
+        in_flight < IN_FLIGHT_MIN || self.0.exceeds(now, longest_rtt(links), in_flight + 1 - IN_FLIGHT_MIN)
+    }
+}
+
+fn longest_rtt(links: &Links) -> Duration {
+    links.flooding().map(|link| link.rtt).max().unwrap_or_default()
 }
 
 impl Latency {

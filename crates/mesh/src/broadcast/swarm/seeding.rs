@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use peerchannel_wire::{DataFrame, Flood, Manifest, Sequence, StreamId, StreamRange};
 
-use super::pipeline::{Deliveries, Latency, Pipeline};
+use super::pipeline::{Latency, Pipeline, Uplink};
 use super::{Piece, schedule_check, send_offers, takes_offers};
 use crate::broadcast::chunked::swarmed_manifest;
 use crate::broadcast::env::{BroadcastEvent, Env};
@@ -23,9 +23,6 @@ use crate::links::{Level, Link, Links, PerLink};
 use crate::output::Output;
 use crate::time::Time;
 
-/// Number of seeds that may always be in flight, so that the uplink is busy while one is acknowledged.
-const IN_FLIGHT_MIN: usize = 2;
-
 /// This node's swarmed batches, from their signature until they should have reached all neighbors.
 #[derive(Debug, Default)]
 pub(crate) struct Seeding {
@@ -33,9 +30,7 @@ pub(crate) struct Seeding {
     /// Invariant: no channel's list is empty.
     queue: VecDeque<VecDeque<Queued>>,
     pipelines: PerLink<Pipeline>,
-    /// The deliveries of all pipelines, which limit the seeds in flight like those of one. A dozen QUIC connections
-    /// that send at once overflow the queue of a slow line, and some of them starve.
-    delivered: Deliveries,
+    uplink: Uplink,
     latency: Latency,
     /// The link that got the last piece.
     turn: Option<LinkId>,
@@ -110,7 +105,7 @@ impl Seeding {
         let Some(link) = links.get(from).filter(|link| !self.pipelines.of(link).is_empty()) else { return };
         let is_done = |piece: &Piece| arrived == Some(piece) || has_acked(streams, from, &piece.batch);
         while self.pipelines.of_mut(link).complete(now, link.rtt, &mut self.latency, is_done) {
-            self.delivered.add(now, longest_rtt(links));
+            self.uplink.note_delivery(links, now);
         }
     }
 
@@ -122,6 +117,9 @@ impl Seeding {
         now: Time,
         events: &mut VecDeque<BroadcastEvent>,
     ) {
+        if env.links.flooding().next().is_none() {
+            return;
+        }
         while let Some(mut channel) = self.queue.pop_front() {
             while channel.len() > 1 && channel.pop_front_if(|oldest| oldest.is_expired(now)).is_some() {}
             let Some(mut queued) = channel.pop_front() else { continue };
@@ -134,7 +132,7 @@ impl Seeding {
             let position = |link: &Link| streams.local().acked_by(link.id, &batch.stream().channel);
             let furthest = candidates().map(position).max();
             let is_current = |link: &&Link| Some(position(link)) >= furthest.min(Some(queued.required));
-            let is_uplink_free = self.is_uplink_free(env.links, now);
+            let is_uplink_free = self.uplink.has_room(env.links, now, self.pipelines.values(), &self.latency);
             let has_room = |link: &&Link| {
                 is_uplink_free && link.bulk == Level::Low && self.pipelines.of(link).has_room(now, link.rtt)
             };
@@ -168,15 +166,6 @@ impl Seeding {
         if !self.spreading.is_empty() && self.pipelines.values().all(Pipeline::is_empty) {
             self.offer_again(env, streams, now, Audience::All, |seed| seed.piece.chunk.is_some());
         }
-    }
-
-    /// Returns whether another seed may be in flight. Overdue seeds do not count, so that frozen neighbors stop no others.
-    fn is_uplink_free(&self, links: &Links, now: Time) -> bool {
-        let timeout = self.latency.timeout();
-        let in_flight: usize =
-            self.pipelines.values().map(|pipeline| pipeline.count_recent(now, timeout)).sum();
-        in_flight < IN_FLIGHT_MIN
-            || self.delivered.exceeds(now, longest_rtt(links), in_flight + 1 - IN_FLIGHT_MIN)
     }
 
     /// Returns whether a neighbor can be relied on to pass a batch on.
@@ -276,10 +265,6 @@ impl Queued {
 
 fn is_of(channel: &VecDeque<Queued>, stream: &StreamId) -> bool {
     channel.front().is_some_and(|queued| queued.batch.stream() == stream)
-}
-
-fn longest_rtt(links: &Links) -> Duration {
-    links.flooding().map(|link| link.rtt).max().unwrap_or_default()
 }
 
 fn has_acked(streams: &StreamTable, link: LinkId, batch: &StreamRange) -> bool {

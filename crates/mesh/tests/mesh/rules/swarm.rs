@@ -512,7 +512,7 @@ fn large_message_is_pulled_as_a_manifest_and_then_chunk_by_chunk_from_all_who_of
     offer(&mut stage, 3, &[2]);
     assert_eq!((pulled(&stage), pulled_chunks(&stage)), (vec![(2, 2)], vec![]));
     manifest_arrives(&mut stage, 2);
-    assert_eq!(pulled_chunks(&stage), [(2, 3), (3, 0)]);
+    assert_eq!(pulled_chunks(&stage), [(3, 0), (2, 3)]);
     chunk_arrives(&mut stage, 2, 3);
     chunk_arrives(&mut stage, 3, 0);
     assert_eq!(offered_chunks(&stage), [(PUBLISHER, 3), (PUBLISHER, 0), (2, 0)]);
