@@ -338,7 +338,10 @@ impl Exchange {
         for (info, member) in
             self.expected.take_stalled(now, |key| self.serving.iter().any(|(other, _)| other == key))
         {
-            let why = format!("{} requested it but has no connection to this node", member.short());
+            let why = format!(
+                "{} requested it but has no connection to this node, or cannot write it",
+                member.short()
+            );
             self.report(ContentEvent::Stalled { info, why });
         }
         for (info, bytes) in self.shares.take_uploads() {
