@@ -234,6 +234,11 @@ impl Store {
         Some(&self.rings.get(stream)?.find(sequence)?.retained)
     }
 
+    /// Returns the value that [`kept`](Self::kept) had before a retained message was added.
+    pub(crate) fn kept_before(&self, stream: &StreamId, sequence: Sequence) -> Option<u64> {
+        Some(self.rings.get(stream)?.find(sequence)?.age)
+    }
+
     /// Returns the work that [`find`](Self::find) would do, as bytes to deduct from the budget of an answer.
     pub(crate) fn cost_to_find(&self, stream: &StreamId, sequence: Sequence) -> usize {
         let entry = self.rings.get(stream).and_then(|ring| ring.find(sequence));

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use peerchannel::{Config, Incoming, Mesh, Subscription};
+use peerchannel::{Config, Incoming, Mesh, Role, Subscription};
 use peerchannel_simnet::{Conditions, Network};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
@@ -160,6 +160,49 @@ async fn slow_member_paces_a_publisher_only_if_it_reads_the_channel() {
                 assert_eq!(next_message(&mut subscription).await.payload[..4], number.to_be_bytes());
             }
         }
+    }
+}
+
+/// A script's publisher has accepted its messages before it has a neighbor, and leaves right away.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn burst_of_a_one_shot_publisher_reaches_a_slow_reader_once() {
+    const BYTES: usize = 3_000_000;
+    for size in [10_000, 1_000_000] {
+        let homes = Homes::with_config(4, 0.0, &Config::default()).await;
+        homes.network.set_line(address(3), RATE / 10, RATE / 10);
+        homes.network.set_line(address(4), RATE, RATE);
+        let mut inbox = homes.members[3].channel("c").subscribe();
+        let join = Mesh::join("m").open().role(Role::Transient).socket(homes.network.socket(address(4)));
+        let publisher = join.resolver(format!("static:{}", address(0))).await.unwrap();
+        for _ in 0..BYTES / size {
+            publisher.channel("c").publish(vec![0; size]).await.unwrap();
+        }
+        publisher.wait_online().await.unwrap();
+        publisher.leave_within(Duration::from_secs(30)).await;
+        for _ in 0..BYTES / size {
+            next_message(&mut inbox).await;
+        }
+        let received = homes.members[3].stats().await.unwrap().bytes_in;
+        assert!(received < BYTES as u64 * 5 / 4, "{received} bytes for messages of {size}");
+    }
+}
+
+mod full {
+    use super::*;
+
+    /// The reader's parent in the tree changes several times, and its saturated line delays its answers.
+    #[tokio::test(start_paused = true)]
+    #[ignore = "large"]
+    async fn slow_reader_in_a_larger_mesh_loses_nothing_of_a_stream_that_exceeds_retention() {
+        let mut config = Config::default();
+        config.mesh.retention_bytes = 16 << 20;
+        config.mesh.publish_window_bytes = 2 << 20;
+        config.mesh.held_alone_bytes = 1 << 20;
+        config.mesh.max_message = 256 << 10;
+        let homes = Homes::with_config(14, 0.0, &config).await;
+        homes.network.set_line(address(13), RATE / 5, RATE / 5);
+        homes.stream(13, 3500).await.unwrap();
     }
 }
 

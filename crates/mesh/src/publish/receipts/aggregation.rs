@@ -159,6 +159,8 @@ struct Ended {
     last: Sequence,
     stream: StreamId,
     had: Sequence,
+    /// The neighbors without whose answer it ended.
+    unanswered: Vec<LinkId>,
 }
 
 /// A summary of the older roll calls about one stream.
@@ -205,6 +207,20 @@ impl AckAggregation {
         self.get(nonce).is_some() || self.ended.iter().any(|ended| ended.nonce == nonce)
     }
 
+    /// Returns this node's latest open flow control call about earlier messages of the same stream as `call`.
+    pub(super) fn earlier_local_mut(&mut self, call: &Call) -> Option<&mut Call> {
+        self.open.iter_mut().rev().find(|open| {
+            let is_earlier = open.messages.stream() == call.messages.stream()
+                && open.messages.last() < call.messages.last();
+            is_earlier && open.upstream.is_none() && !open.count
+        })
+    }
+
+    /// Returns the stream of a call that has recently ended.
+    pub(super) fn stream_of_ended(&self, nonce: u64) -> Option<&StreamId> {
+        self.ended.iter().rev().find(|ended| ended.nonce == nonce).map(|ended| &ended.stream)
+    }
+
     pub(super) fn begin(&mut self, call: Call) {
         self.open.push(call);
     }
@@ -217,18 +233,20 @@ impl AckAggregation {
             self.ended.pop_front();
         }
         let (stream, last) = (call.messages.stream().clone(), call.messages.last());
-        self.ended.push_back(Ended { nonce, since: call.since, last, stream, had: call.had });
+        let unanswered = call.pending_links().collect();
+        self.ended.push_back(Ended { nonce, since: call.since, last, stream, had: call.had, unanswered });
         Some(call)
     }
 
-    /// Summarizes, per stream, the roll calls that began at least `age` ago. A summary lists the queried
-    /// neighbors of open calls only, not of ended ones.
+    /// Summarizes, per stream, the roll calls that began at least `age` ago. Of an ended call, a
+    /// summary lists only the neighbors that had not answered it.
     pub(super) fn before(&self, now: Time, age: Duration) -> BTreeMap<StreamId, EarlierCalls> {
         let old = |since: Time| now.since(since) >= age;
         let mut before: BTreeMap<StreamId, EarlierCalls> = BTreeMap::new();
         for ended in self.ended.iter().filter(|ended| old(ended.since)) {
             let stream = before.entry(ended.stream.clone()).or_default();
             stream.had = stream.had.max(ended.had);
+            stream.asked.extend(&ended.unanswered);
         }
         for call in self.open.iter().filter(|call| old(call.since)) {
             let stream = before.entry(call.messages.stream().clone()).or_default();
@@ -261,7 +279,10 @@ impl AckAggregation {
     ) -> Option<(Time, Sequence)> {
         let Some(call) = self.open.iter_mut().find(|call| call.nonce == nonce) else {
             let ended = self.ended.iter().rev().find(|ended| ended.nonce == nonce)?;
-            return Some((ended.since, ended.last));
+            let (since, stream, last) = (ended.since, ended.stream.clone(), ended.last);
+            // A neighbor reports its progress under its oldest call, which may have ended here without it.
+            self.note_position(from, &stream, position, now);
+            return Some((since, last));
         };
         let asked = call.asked.iter_mut().find(|asked| asked.link == from && !asked.complete)?;
         asked.members = asked.members.max(members);
@@ -340,6 +361,24 @@ mod tests {
         assert_eq!(calls.lose(LinkId(1)), [7]);
         calls.end(7);
         assert!(calls.knows(7) && calls.is_empty(), "it is not answered twice");
+    }
+
+    #[test]
+    fn progress_that_is_reported_under_an_ended_call_counts_in_the_open_ones() {
+        let mut calls = AckAggregation::default();
+        calls.begin(call(7, 1, &[2]));
+        calls.end(7);
+        calls.begin(call(8, 1, &[2]));
+        calls.note(LinkId(2), 7, seq(4), (0, false), at(1));
+        assert_eq!(calls.get(8).unwrap().asked[0].position(), seq(4));
+    }
+
+    #[test]
+    fn neighbor_without_whose_answer_a_call_ended_counts_as_asked() {
+        let mut calls = AckAggregation::default();
+        calls.begin(call(7, 1, &[2]));
+        let stream = calls.end(7).unwrap().messages.stream().clone();
+        assert!(calls.before(at(10), Duration::from_secs(10))[&stream].asked.contains(&LinkId(2)));
     }
 
     #[test]

@@ -8,12 +8,15 @@
 //! A neighbor that is merely slow answers the ping, and still applies backpressure to the publisher. This
 //! node ends roll calls without a lagging neighbor's answer. It waits for the neighbor again once retention
 //! is about to evict messages that the neighbor lacks (docs/protocol.md section 4.6).
+//!
+//! A neighbor on a saturated line misses pings too. So only one silence is excused, of a neighbor that kept up until
+//! then, and afterwards the neighbor may catch up but not fall further behind.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use peerchannel_wire::ControlFrame;
 use peerchannel_wire::limits::BATCH_BYTES_MAX;
+use peerchannel_wire::{ControlFrame, Receipt};
 
 use super::aggregation::{CALLS_MAX, Call};
 use super::queries::call_interval;
@@ -34,6 +37,9 @@ const PING_INTERVAL: Duration = Duration::from_millis(250);
 /// Minimum ping timeout (a guess). The timeout is four round-trip times if that is longer.
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
+/// Time within which a neighbor that keeps up answers a roll call. Congestion control uses the same.
+const ANSWER_TIME: Duration = Duration::from_secs(1);
+
 /// Divisor that gives the part of retention reserved for messages that were accepted but not sent yet. This
 /// node subtracts the reserve when it checks whether retention can hold the messages that an unresponsive
 /// neighbor lacks.
@@ -48,41 +54,79 @@ const RESERVE_MIN: u64 = 2 * BATCH_BYTES_MAX as u64;
 pub(crate) struct Lag {
     pinged: Option<Time>,
     silent: bool,
-    /// The roll calls that ended without the neighbor's answer, oldest first. Each entry holds a call's nonce
-    /// and its [`Call::kept`].
-    excused: VecDeque<(u64, u64)>,
+    /// Whether a call has been excused since the neighbor was last within half a publish window.
+    is_behind: bool,
+    /// The bytes that the neighbor lacked at the end of its silence.
+    allowance: u64,
+    /// The roll calls that ended without the neighbor's answer, oldest first.
+    excused: VecDeque<Excused>,
+}
+
+#[derive(Debug)]
+struct Excused {
+    nonce: u64,
+    /// The call's [`Call::kept`].
+    kept: u64,
+    /// The same count before the first message that the neighbor lacks, if it has reported its position.
+    kept_at_position: Option<u64>,
 }
 
 impl Lag {
     pub(in crate::publish) fn is_lagging(&self) -> bool {
-        self.silent || !self.excused.is_empty()
+        self.silent || self.is_behind
     }
 
     /// Returns how many bytes of messages the neighbor may be missing. These are the bytes that were added to
-    /// retention after the neighbor's oldest unanswered roll call began. `kept` is the total of bytes ever
-    /// added to retention, at the moment of interest.
+    /// retention after the neighbor's oldest unanswered roll call began, or after its position. `kept` is the total of
+    /// bytes ever added to retention, at the moment of interest.
     fn bytes_at(&self, kept: u64) -> u64 {
-        self.excused.front().map_or(0, |(_, oldest)| kept.saturating_sub(*oldest))
+        let Some(oldest) = self.excused.front() else { return 0 };
+        // The position says nothing about the members behind the neighbor.
+        let since = oldest.kept.min(oldest.kept_at_position.unwrap_or(oldest.kept));
+        kept.saturating_sub(since)
     }
 
     /// Records the neighbor's final answer to a roll call. The neighbor stops counting as lagging if at most
     /// `tolerated` bytes were added to retention between its oldest and its newest unanswered call.
-    pub(super) fn note_answer(&mut self, nonce: u64, tolerated: u64) {
+    ///
+    /// Those calls still count if it lags again. A slow neighbor could otherwise fall behind without limit, half a
+    /// window at a time.
+    fn note_answer(&mut self, nonce: u64, tolerated: u64) {
         self.silent = false;
-        self.excused.retain(|(excused, _)| *excused != nonce);
-        if self.excused.back().is_none_or(|(_, newest)| self.bytes_at(*newest) <= tolerated) {
-            self.excused = VecDeque::new();
+        self.excused.retain(|excused| excused.nonce != nonce);
+        if self.excused.back().is_none_or(|newest| self.bytes_at(newest.kept) <= tolerated) {
+            self.is_behind = false;
         }
     }
 }
 
 impl Publisher {
+    /// Updates how far a neighbor lags from one of its receipts.
+    pub(super) fn note_lag(&mut self, env: &mut Env<'_>, now: Time, link: &Link, receipt: &Receipt) {
+        let lag = &mut self.peers.of_mut(link).lag;
+        if receipt.complete {
+            if lag.is_lagging() {
+                // Retention may cover more calls now.
+                env.cx.timers.set_by(Timer::Lag, now);
+            }
+            lag.note_answer(receipt.nonce, env.cx.config.publish_window_bytes as u64 / 2);
+        } else if let Some(excused) = lag.excused.iter_mut().find(|excused| excused.nonce == receipt.nonce)
+            && let Some(stream) = self.roll_calls.stream_of_ended(receipt.nonce)
+            && let Some(kept) = env.store.kept_before(stream, receipt.position.next())
+        {
+            // The neighbor may have fallen behind while it was another node's child.
+            excused.kept_at_position = Some(kept);
+            env.cx.timers.set_by(Timer::Lag, now);
+        }
+    }
+
     /// Pings each silent neighbor that has an unanswered roll call. If the ping times out, marks the neighbor
     /// as lagging, so that roll calls can end without it.
     pub(crate) fn check_lag(&mut self, env: &mut Env<'_>, now: Time) {
-        let owes = |link: &Link| {
-            self.roll_calls.iter().any(|call| !call.count && call.pending_links().any(|id| id == link.id))
+        let oldest_owed = |link: &Link| {
+            self.roll_calls.iter().find(|call| !call.count && call.pending_links().any(|id| id == link.id))
         };
+        let owes = |link: &Link| oldest_owed(link).is_some();
         let (mut watching, mut lagging) = (false, false);
         for link in env.links.flooding().filter(|link| owes(link)) {
             let lag = &mut self.peers.of_mut(link).lag;
@@ -103,7 +147,9 @@ impl Publisher {
                 lag.pinged = Some(now);
                 env.cx.send_control(link.id, ControlFrame::Ping(0));
             }
-            lag.silent = silent;
+            let kept_up =
+                !lag.is_behind && oldest_owed(link).is_some_and(|call| link.heard < call.since + ANSWER_TIME);
+            lag.silent = silent && (lag.silent || kept_up || link.intermittent);
             watching |= !silent;
             lagging |= lag.is_lagging();
         }
@@ -129,6 +175,9 @@ impl Publisher {
         if call.count || !lag.is_lagging() || lag.excused.len() >= CALLS_MAX {
             return false;
         }
+        if !lag.silent && lag.bytes_at(call.kept) > lag.allowance {
+            return false;
+        }
         let stream = call.messages.stream();
         let Some(latest) = env.store.peek(stream, call.messages.last()) else { return false };
         let batch = window_cost(&latest.batch);
@@ -145,8 +194,28 @@ impl Publisher {
         for link in call.pending_links().filter_map(|id| env.links.get(id)).filter(|_| !call.count) {
             let lag = &mut self.peers.of_mut(link).lag;
             if lag.is_lagging() && lag.excused.len() < CALLS_MAX {
-                lag.excused.push_back((call.nonce, call.kept));
+                lag.is_behind = true;
+                lag.excused.push_back(Excused { nonce: call.nonce, kept: call.kept, kept_at_position: None });
+                if lag.silent {
+                    lag.allowance = lag.bytes_at(call.kept);
+                }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unanswered_calls_count_after_a_neighbor_has_stopped_lagging() {
+        let mut lag = Lag { is_behind: true, ..Lag::default() };
+        for nonce in 1..=3 {
+            lag.excused.push_back(Excused { nonce, kept: nonce * 100, kept_at_position: None });
+        }
+        lag.note_answer(1, 100);
+        assert!(!lag.is_lagging());
+        assert_eq!(lag.bytes_at(1000), 800);
     }
 }

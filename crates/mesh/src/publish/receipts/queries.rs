@@ -458,10 +458,15 @@ impl Publisher {
     /// delivery queries.
     pub(super) fn on_local_call_ended(&mut self, env: &mut Env<'_>, now: Time, call: &Call) {
         let channel = &call.messages.stream().channel;
-        // The byte count restarts if the channel was released meanwhile.
-        self.publishing.update(channel, |Outgoing { spread, .. }| {
-            spread.reached = spread.reached.max(call.bytes.min(spread.called));
-        });
+        if let Some(earlier) = self.roll_calls.earlier_local_mut(call) {
+            // While the tree changes, a call can miss a member for which an earlier one still waits.
+            earlier.bytes = earlier.bytes.max(call.bytes);
+        } else {
+            // The byte count restarts if the channel was released meanwhile.
+            self.publishing.update(channel, |Outgoing { spread, .. }| {
+                spread.reached = spread.reached.max(call.bytes.min(spread.called));
+            });
+        }
         let all_answer = env.links.flooding().all(|link| link.features.contains(Features::RECEIPTS));
         if all_answer && !call.count && env.cx.is_own(call.messages.stream()) {
             self.publishing.update(channel, |outgoing| outgoing.note_read(call.messages.last()));

@@ -42,8 +42,9 @@ const GRACE: Duration = Duration::from_secs(1);
 /// changed its tree parent.
 const PROBATION: Duration = Duration::from_secs(2);
 
-/// Maximum lifetime of a roll call. It must cover a slow transfer: 8 MiB at 64 KiB/s take 128 s.
-const LIFETIME: Duration = Duration::from_secs(180);
+/// Maximum lifetime of a roll call, except at a node that is still receiving its messages. It must cover the mesh-wide
+/// window: 16 MiB at 64 KiB/s take 256 s.
+const LIFETIME: Duration = Duration::from_secs(300);
 
 /// Maximum number of roll calls that one neighbor may send per [`RATE_WINDOW`]. Publishers make 16 calls per
 /// 8 MiB, so the limit allows a total of 500 MB/s through that neighbor.
@@ -172,12 +173,8 @@ impl Publisher {
         if !env.links.supports(from, Features::RECEIPTS) {
             return env.cx.report_violation(from, "a receipt on a link without the feature");
         }
-        if let Some(link) =
-            env.links.get(from).filter(|link| complete && self.peers.of(link).lag.is_lagging())
-        {
-            self.peers.of_mut(link).lag.note_answer(nonce, env.cx.config.publish_window_bytes as u64 / 2);
-            // Retention may cover more calls now.
-            env.cx.timers.set_by(Timer::Lag, now);
+        if let Some(link) = env.links.get(from) {
+            self.note_lag(env, now, link, &receipt);
         }
         let Some((since, last)) = self.roll_calls.note(from, nonce, position, (members, complete), now)
         else {
@@ -209,7 +206,7 @@ impl Publisher {
         let is_bystander = !call.count && !env.broadcast.is_subscribed(&call.messages.stream().channel);
         let is_exempt = (env.cx.config.intermittent || is_bystander) && call.upstream.is_some() && !patient;
         let here = is_exempt || self.position_for(env, call) >= call.messages.last();
-        if here && !call.pending_links().any(waits) || now.since(call.since) >= LIFETIME {
+        if here && !call.pending_links().any(waits) || has_expired(env, now, call) {
             self.end_call(env, now, nonce);
         }
     }
@@ -278,6 +275,10 @@ impl Publisher {
             let before = before.get(&stream);
             for asked in &mut call.asked {
                 let next = env.store.peek(&stream, asked.position().next());
+                // The swarm delivers out of order, so one late piece can hold a position for half of the measurement.
+                let is_swarmed = next.is_some_and(|retained| retained.batch.is_swarmed());
+                let probation = if is_swarmed { env.cx.config.slow_after / 2 } else { PROBATION };
+                let least = if is_swarmed { least / 2 } else { least };
                 let next = env
                     .cx
                     .config
@@ -291,7 +292,7 @@ impl Publisher {
                 let stalls = !asleep
                     && before.is_some_and(comes_late)
                     && asked
-                        .progress_over(now, PROBATION + next)
+                        .progress_over(now, probation + next)
                         .is_some_and(|(from, to)| !took(from, to, little));
                 let pace = asked.pace(now, next.max(env.cx.config.slow_after), here);
                 let is_behind = match pace {
@@ -361,6 +362,20 @@ impl Publisher {
         }
         self.end_calls_if_done(env, now);
     }
+}
+
+/// Returns whether a call has reached its [`LIFETIME`].
+///
+/// A lagging node may be a whole retention behind. If it answered before it has the messages, the publisher would
+/// evict them.
+fn has_expired(env: &Env<'_>, now: Time, call: &Call) -> bool {
+    if now.since(call.since) < LIFETIME {
+        return false;
+    }
+    let inbound = env.broadcast.streams().get(call.messages.stream());
+    !inbound.is_some_and(|inbound| {
+        inbound.contiguous() < call.messages.last() && now.since(inbound.progress()) < LIFETIME
+    })
 }
 
 /// Returns whether this node lacks messages only because it did not want them.
