@@ -217,6 +217,7 @@ const TABLE: &[Allowed] = &[
         // The benches run a directory with bare clients, and fill an archive's store directly.
         dev: &[
             "peerchannel",
+            "peerchannel-content",
             "peerchannel-resolver-service",
             "peerchannel-security",
             "peerchannel-simnet",
