@@ -114,6 +114,7 @@ impl Node {
         self.best_effort.on_neighbor_down(&mut self.cx, &self.links, id);
         self.publish.remove_link_from_calls(&mut publish_env!(self), now, id);
         self.broadcast.cancel_uploads(&mut broadcast_env!(self), now, id);
+        self.publish.sign_if_alone(&mut publish_env!(self), now);
         self.direct.on_disconnect(&mut direct_env!(self), now, id, disconnect.reason);
         self.membership.on_link_ending(&mut membership_env!(self), now, id);
         if !pending {
@@ -225,6 +226,7 @@ impl Node {
         self.broadcast.reassign_chunks(&mut broadcast_env!(self), now, id);
         self.publish.recompute_confirmed(&mut publish_env!(self));
         self.publish.custodians_changed(&mut self.cx, now);
+        self.publish.sign_if_alone(&mut publish_env!(self), now);
         self.overlay.maintain_soon(&mut self.cx, now);
     }
 }

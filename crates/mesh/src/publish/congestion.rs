@@ -208,6 +208,13 @@ impl Publisher {
         }
     }
 
+    /// Stops waiting for a link to take a seed once the last one is gone, so that an outbox gets the messages.
+    pub(crate) fn sign_if_alone(&mut self, env: &mut Env<'_>, now: Time) {
+        if is_alone(env) {
+            self.sign_all(env, now);
+        }
+    }
+
     /// Records the batch that is being signed, which ends with the message `last` and has `bytes` of messages.
     pub(super) fn note_batch(
         &mut self,

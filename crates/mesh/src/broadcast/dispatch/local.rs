@@ -80,6 +80,7 @@ impl Broadcast {
 
     pub(crate) fn restart_local(&mut self, positions: Vec<(ChannelName, Sequence)>) {
         self.streams.restart_local(positions);
+        self.seeding.clear_batches();
     }
 
     pub(crate) fn offer(&mut self, env: &mut Env<'_>, now: Time, to: LinkId, ranges: VecDeque<StreamRange>) {

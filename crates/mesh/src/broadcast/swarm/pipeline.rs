@@ -115,9 +115,12 @@ impl Pipeline {
         self.pending.iter().take_while(|_| !self.is_stalled).map(|(piece, _)| piece)
     }
 
-    /// Returns the number of pieces that have entered within `age`.
-    fn count_recent(&self, now: Time, age: Duration) -> usize {
-        self.pending.len() - self.pending.partition_point(|(_, entered)| now.since(*entered) >= age)
+    /// Returns the number of pieces that probably occupy the line: those that have entered within `age`, and only one
+    /// of them if nothing has been delivered for `pause`.
+    fn count_active(&self, now: Time, age: Duration, pause: Duration) -> usize {
+        let recent =
+            self.pending.len() - self.pending.partition_point(|(_, entered)| now.since(*entered) >= age);
+        if now.since(self.progress) >= pause { recent.min(1) } else { recent }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -152,8 +155,10 @@ impl<const IN_FLIGHT_MIN: usize> Line<IN_FLIGHT_MIN> {
         pipelines: impl Iterator<Item = &'a Pipeline>,
         latency: &Latency,
     ) -> bool {
-        let in_flight: usize = pipelines.map(|pipeline| pipeline.count_recent(now, latency.timeout())).sum();
-        in_flight < IN_FLIGHT_MIN || self.0.exceeds(now, longest_rtt(links), in_flight + 1 - IN_FLIGHT_MIN)
+        let rtt = longest_rtt(links);
+        let count = |pipeline: &Pipeline| pipeline.count_active(now, latency.timeout(), QUEUE_TIME + 2 * rtt);
+        let in_flight: usize = pipelines.map(count).sum();
+        in_flight < IN_FLIGHT_MIN || self.0.exceeds(now, rtt, in_flight + 1 - IN_FLIGHT_MIN)
     }
 }
 

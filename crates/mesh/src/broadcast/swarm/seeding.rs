@@ -245,6 +245,12 @@ impl Seeding {
         }
     }
 
+    /// Forgets the batches of an epoch that has ended. The uncommitted ones are signed again in the next.
+    pub(crate) fn clear_batches(&mut self) {
+        self.queue.clear();
+        self.spreading.clear();
+    }
+
     pub(crate) fn remove_link(&mut self, id: LinkId) {
         self.pipelines.remove(id);
     }

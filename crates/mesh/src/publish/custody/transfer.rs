@@ -48,7 +48,7 @@ impl Publisher {
         if !self.custody.is_custodian() {
             self.announce_status(env, now);
         }
-        // Seeds are offered to all at once, and the push window no longer applies.
+        // Seeds are offered to all at once, and no swarmed batch waits for further messages.
         env.broadcast.check_swarm(&mut broadcast_env!(env), now);
         self.sign_all(env, now);
         self.update_custody(env, now);

@@ -76,6 +76,11 @@ impl Lag {
         self.silent || self.is_behind
     }
 
+    /// Returns whether the silence continues. Calls may be excused so soon that no check sees its end.
+    fn is_still_silent(&self, link: &Link) -> bool {
+        self.silent && self.pinged.is_some_and(|pinged| link.heard < pinged)
+    }
+
     /// Returns how many bytes of messages the neighbor may be missing. These are the bytes that were added to
     /// retention after the neighbor's oldest unanswered roll call began, or after its position. `kept` is the total of
     /// bytes ever added to retention, at the moment of interest.
@@ -175,7 +180,8 @@ impl Publisher {
         if call.count || !lag.is_lagging() || lag.excused.len() >= CALLS_MAX {
             return false;
         }
-        if !lag.silent && lag.bytes_at(call.kept) > lag.allowance {
+        let is_silent = env.links.get(id).is_some_and(|link| lag.is_still_silent(link));
+        if !is_silent && lag.bytes_at(call.kept) > lag.allowance {
             return false;
         }
         let stream = call.messages.stream();
@@ -196,7 +202,7 @@ impl Publisher {
             if lag.is_lagging() && lag.excused.len() < CALLS_MAX {
                 lag.is_behind = true;
                 lag.excused.push_back(Excused { nonce: call.nonce, kept: call.kept, kept_at_position: None });
-                if lag.silent {
+                if lag.is_still_silent(link) {
                     lag.allowance = lag.bytes_at(call.kept);
                 }
             }

@@ -43,8 +43,8 @@ const GRACE: Duration = Duration::from_secs(1);
 const PROBATION: Duration = Duration::from_secs(2);
 
 /// Maximum lifetime of a roll call, except at a node that is still receiving its messages. It must cover the mesh-wide
-/// window: 16 MiB at 64 KiB/s take 256 s.
-const LIFETIME: Duration = Duration::from_secs(300);
+/// window: 16 MiB of swarmed messages at half of 64 KiB/s take 512 s.
+const LIFETIME: Duration = Duration::from_secs(600);
 
 /// Maximum number of roll calls that one neighbor may send per [`RATE_WINDOW`]. Publishers make 16 calls per
 /// 8 MiB, so the limit allows a total of 500 MB/s through that neighbor.

@@ -294,6 +294,18 @@ fn congested_publisher(features: Features) -> Stage {
     stage
 }
 
+/// An outbox writes only signed batches.
+#[test]
+fn congested_publisher_batches_its_backlog_when_it_loses_its_last_neighbor() {
+    let mut stage = congested_publisher(Features::SUPPORTED);
+    let before = stage.node.stats().batches_sent;
+    for neighbor in 1..=3 {
+        stage.input(Input::LinkClosed { link: stage.link(neighbor), loss: LinkLoss::TimedOut });
+    }
+    stage.run_for(SECOND);
+    assert!(stage.node.stats().batches_sent > before);
+}
+
 fn take_pushed(stage: &mut Stage) -> Vec<u16> {
     stage.pushed.drain(..).map(|(to, _)| to).collect()
 }
