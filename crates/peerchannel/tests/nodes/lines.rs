@@ -179,7 +179,7 @@ async fn burst_of_a_one_shot_publisher_reaches_a_slow_reader_once() {
             publisher.channel("c").publish(vec![0; size]).await.unwrap();
         }
         publisher.wait_online().await.unwrap();
-        publisher.leave_within(Duration::from_secs(30)).await;
+        publisher.leave_within(Duration::from_secs(30)).await.unwrap();
         for _ in 0..BYTES / size {
             next_message(&mut inbox).await;
         }
