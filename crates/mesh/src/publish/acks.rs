@@ -198,11 +198,10 @@ impl Publisher {
             acked.push((channel, through));
         }
         env.broadcast.on_own_acked(&mut broadcast_env!(env), now, id);
-        for (channel, through) in acked {
-            let has_room = self.update_in_flight(env, now, channel);
-            let committed = from_custodian && self.commit(env, now, channel, through);
-            if has_room && !committed {
-                self.sign_next(env, now, channel);
+        self.update_in_flight(env, now, acked.iter().map(|(channel, _)| *channel));
+        if from_custodian {
+            for (channel, through) in acked {
+                self.commit(env, now, channel, through);
             }
         }
         self.after_acknowledgement(env, now);

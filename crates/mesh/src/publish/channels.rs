@@ -16,7 +16,7 @@ use peerchannel_wire::{ChannelName, Sequence};
 
 use super::active_publishers::ActivePublishers;
 use super::budget::SendBudget;
-use super::congestion::PushWindow;
+use super::congestion::Congestion;
 use super::hop_limited::LocalBudget;
 use super::outgoing::Outgoing;
 use super::window::{Priority, RejectedSizes};
@@ -70,7 +70,7 @@ pub(crate) struct Publishing {
     pub(super) active_publishers: ActivePublishers,
     pub(super) budget: SendBudget,
     pub(super) local_budget: LocalBudget,
-    pub(super) push_window: PushWindow,
+    pub(super) congestion: Congestion,
 }
 
 /// The remaining state of an idle channel after its send state is freed: the sequence numbers and settings

@@ -3,6 +3,7 @@
 //! A tree has the lowest latency, but its inner nodes upload several copies. So a busy channel is pushed only while its
 //! neighbors acknowledge it promptly, within a window that grows as in slow start (RFC 5681). Otherwise it is swarmed
 //! (`broadcast::swarm`), which needs one copy from each member and leaves the interactive lanes to quiet channels.
+//! The channels share this node's line, so they share the window, and a limit on what counts as quiet.
 //!
 //! ```text
 //!          a full batch within a second       window full, and acknowledgements late
@@ -12,7 +13,7 @@
 //! ```
 //! See docs/protocol.md section 4.17.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -30,6 +31,13 @@ use crate::time::Time;
 /// bytes per second from which a channel is busy.
 const BATCH_MIN: usize = 16 << 10;
 
+/// Bytes per second that all quiet channels may push together. Each may use as much as it leaves free, so the lightest
+/// ones stay on their trees.
+const QUIET_MAX: u64 = 2 * BATCH_MIN as u64;
+
+/// Bytes per second below which a channel is always quiet, because its offers would cost as much as its messages.
+const SPARSE_MAX: u64 = 1 << 10;
+
 /// Number of batches per second into which a swarmed channel is cut, so that their size follows the line's rate
 /// (measured: `cargo xtask bench lines --simulated`).
 const BATCHES_PER_SECOND: u32 = 32;
@@ -41,7 +49,7 @@ const QUEUE_DELAY_MAX: Duration = Duration::from_millis(50);
 /// fill the queues for a moment.
 const SWARM_TIME: Duration = Duration::from_secs(10);
 
-/// Maximum number of unacknowledged batches that are tracked apart. Later ones are added to the last.
+/// Maximum number of unacknowledged batches that are tracked. That many fill any window.
 const TRACKED_MAX: usize = 1024;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -57,36 +65,51 @@ pub(super) enum Sending {
     WaitForSeed,
 }
 
-/// The bytes of a busy channel that may be pushed and unacknowledged. It describes this node's lines, so all channels
-/// have the same.
+/// The load of this node's line.
 #[derive(Debug)]
-pub(super) struct PushWindow(usize);
-
-/// The load of one channel.
-#[derive(Debug, Default)]
 pub(super) struct Congestion {
-    /// The bytes that were sent in the last second.
-    recent: MovingSum,
-    last_batch: Time,
-    /// The batches that some neighbor has not acknowledged, except for the small ones of a quiet channel.
+    /// The bytes that busy channels may have pushed and unacknowledged.
+    window: usize,
+    /// The batches that some neighbor has not acknowledged, oldest first, except for the small ones of quiet channels.
     unacked: VecDeque<Unacked>,
     // Invariant: the sum of the bytes of `unacked`.
     in_flight: usize,
+    /// The bytes that quiet channels have sent in the last second.
+    quiet: MovingSum,
     swarmed_until: Time,
+    /// The channels that wait for room in the window.
+    waiting: BTreeSet<ChannelName>,
+}
+
+/// The load of one channel.
+#[derive(Debug, Default)]
+pub(super) struct ChannelRate {
+    /// The bytes that were sent in the last second.
+    recent: MovingSum,
+    last_batch: Time,
     /// The last message of the last swarmed batch.
     last_swarmed: Sequence,
 }
 
+/// A batch that is being sent.
+#[derive(Debug)]
+struct Sent {
+    channel: ChannelName,
+    last: Sequence,
+    /// The bytes of its messages.
+    bytes: usize,
+    /// When its acknowledgements are late.
+    late_at: Time,
+}
+
 #[derive(Debug)]
 struct Unacked {
-    last: Sequence,
-    bytes: usize,
-    late_at: Time,
+    batch: Sent,
     /// The bytes in flight after this batch was pushed, or 0 if it was swarmed.
     window_used: usize,
 }
 
-/// What [`Congestion::decide`] must know of the node.
+/// What [`Congestion::decide`] must know of a channel.
 #[derive(Debug, Clone, Copy)]
 struct Backlog {
     /// The bytes that wait for a batch.
@@ -98,80 +121,92 @@ struct Backlog {
     is_mesh_late: bool,
 }
 
-impl Default for PushWindow {
+impl Default for Congestion {
     fn default() -> Self {
-        Self(BATCH_MIN)
+        Self {
+            window: BATCH_MIN,
+            unacked: VecDeque::new(),
+            in_flight: 0,
+            quiet: MovingSum::default(),
+            swarmed_until: Time::ZERO,
+            waiting: BTreeSet::new(),
+        }
     }
 }
 
 impl Congestion {
-    fn is_busy(&self, now: Time) -> bool {
-        self.recent.get(now, SECOND) >= BATCH_MIN as u64
+    /// Returns whether a channel is busy, if it has `waiting` bytes to send.
+    fn is_busy(&self, now: Time, channel: &ChannelRate, waiting: usize) -> bool {
+        let rate = channel.recent.get(now, SECOND);
+        let is_crowded = self.quiet.get(now, SECOND) + rate >= QUIET_MAX;
+        rate >= BATCH_MIN as u64 || (is_crowded && rate + waiting as u64 >= SPARSE_MAX)
     }
 
-    fn decide(&mut self, now: Time, window: &mut PushWindow, backlog: Backlog) -> Sending {
-        let room = window.0.saturating_sub(self.in_flight);
+    fn decide(&mut self, now: Time, channel: &ChannelRate, backlog: Backlog) -> Sending {
+        // A neighbor that joined after a channel's last batch never acknowledges it.
+        while let Some(stale) = self.unacked.pop_front_if(|oldest| oldest.batch.late_at + SWARM_TIME <= now) {
+            self.in_flight -= stale.batch.bytes;
+        }
+        let room = self.window.saturating_sub(self.in_flight);
         let push = Sending::Push(room.clamp(BATCH_MIN, BATCH_BYTES_MAX));
-        let is_window_full = room < BATCH_MIN.min(backlog.bytes);
-        let late_at = self.unacked.front().map(|oldest| oldest.late_at).filter(|_| is_window_full);
+        let is_window_full = room < BATCH_MIN.min(backlog.bytes) || self.unacked.len() >= TRACKED_MAX;
+        let late_at = self.unacked.front().map(|oldest| oldest.batch.late_at).filter(|_| is_window_full);
         if backlog.has_unseeded {
             return Sending::WaitForSeed;
         }
         if backlog.is_chunked {
             return Sending::Swarm(BATCH_BYTES_MAX);
         }
-        // A full window is a load too, even after its batches have left `recent`.
-        let has_backlog = late_at.is_some() && backlog.bytes >= BATCH_MIN;
-        if !self.is_busy(now) && !has_backlog {
+        // A channel that has had to wait is a load too, even after its batches have left `recent`.
+        let has_backlog = (late_at.is_some() || now < self.swarmed_until) && backlog.bytes >= BATCH_MIN;
+        if !self.is_busy(now, channel, backlog.bytes) && !has_backlog {
             return push;
         }
         if backlog.is_mesh_late || late_at.is_some_and(|late_at| late_at <= now) {
             self.swarmed_until = now + SWARM_TIME;
-            *window = PushWindow::default();
+            self.window = BATCH_MIN;
         }
         if now >= self.swarmed_until {
             return late_at.map_or(push, Sending::WaitUntil);
         }
-        let by_rate = self.recent.get(now, SECOND) / u64::from(BATCHES_PER_SECOND);
+        let by_rate = channel.recent.get(now, SECOND) / u64::from(BATCHES_PER_SECOND);
         let size = usize::try_from(by_rate).unwrap_or(usize::MAX).clamp(BATCH_MIN, BATCH_BYTES_MAX);
-        let due = self.last_batch + SECOND / BATCHES_PER_SECOND;
+        let due = channel.last_batch + SECOND / BATCHES_PER_SECOND;
         if backlog.bytes < size && now < due { Sending::WaitUntil(due) } else { Sending::Swarm(size) }
     }
 
-    /// Records a batch with `bytes` of messages, whose acknowledgements are late at `late_at`.
-    fn note_batch(&mut self, now: Time, sending: Sending, last: Sequence, bytes: usize, late_at: Time) {
-        self.recent.add(now, SECOND, bytes as u64);
-        self.last_batch = now;
-        if matches!(sending, Sending::Swarm(_)) {
-            self.last_swarmed = last;
+    fn note_batch(&mut self, now: Time, channel: &mut ChannelRate, sending: Sending, batch: Sent) {
+        let is_swarmed = matches!(sending, Sending::Swarm(_));
+        let is_quiet = !is_swarmed && !self.is_busy(now, channel, batch.bytes);
+        channel.recent.add(now, SECOND, batch.bytes as u64);
+        channel.last_batch = now;
+        if is_swarmed {
+            channel.last_swarmed = batch.last;
         }
-        if !self.is_busy(now) && bytes < BATCH_MIN / 2 {
-            return;
+        if is_quiet {
+            self.quiet.add(now, SECOND, batch.bytes as u64);
         }
-        self.in_flight += bytes;
-        let is_full = self.unacked.len() >= TRACKED_MAX;
-        match self.unacked.back_mut() {
-            Some(newest) if is_full => {
-                newest.last = last;
-                newest.bytes += bytes;
-            }
-            _ => {
-                let window_used = if matches!(sending, Sending::Push(_)) { self.in_flight } else { 0 };
-                self.unacked.push_back(Unacked { last, bytes, late_at, window_used });
-            }
+        if (!is_quiet || batch.bytes >= BATCH_MIN / 2) && self.unacked.len() < TRACKED_MAX {
+            self.in_flight += batch.bytes;
+            let window_used = if is_swarmed { 0 } else { self.in_flight };
+            self.unacked.push_back(Unacked { batch, window_used });
         }
     }
 
-    /// Records that all neighbors have the messages up to `through`. Returns whether that frees the window.
-    fn note_acked(&mut self, now: Time, window: &mut PushWindow, through: Sequence) -> bool {
+    /// Records the messages that all neighbors have in some channels. Returns the channels that have waited for that.
+    fn note_acked(&mut self, now: Time, acked: &BTreeMap<&ChannelName, Sequence>) -> BTreeSet<ChannelName> {
         let before = self.in_flight;
-        while let Some(acked) = self.unacked.pop_front_if(|oldest| oldest.last <= through) {
-            self.in_flight -= acked.bytes;
-            if now < acked.late_at {
-                window.0 = window.0.max(2 * acked.window_used);
+        self.unacked.retain(|Unacked { batch, window_used }| {
+            if acked.get(&batch.channel).is_none_or(|through| *through < batch.last) {
+                return true;
             }
-        }
-        self.in_flight < before
+            self.in_flight -= batch.bytes;
+            if now < batch.late_at {
+                self.window = self.window.max(2 * window_used);
+            }
+            false
+        });
+        if self.in_flight < before { std::mem::take(&mut self.waiting) } else { BTreeSet::new() }
     }
 }
 
@@ -197,15 +232,17 @@ impl Publisher {
             is_chunked: outgoing.next_size().is_some_and(is_sent_in_chunks),
             is_mesh_late: is_alone || calls.any(|call| now.since(call.since) >= SECOND + ack_timeout(env)),
         };
-        match outgoing.congestion.decide(now, &mut publishing.push_window, backlog) {
-            // No further message will fill the batch, and a node without neighbors leaves at once.
-            Sending::WaitUntil(_)
-                if env.cx.leaving != Leaving::No && now < outgoing.congestion.swarmed_until =>
-            {
-                Sending::Swarm(BATCH_BYTES_MAX)
+        let congestion = &mut publishing.congestion;
+        let sending = congestion.decide(now, &outgoing.rate, backlog);
+        if let Sending::WaitUntil(_) = sending {
+            if now >= congestion.swarmed_until {
+                congestion.waiting.insert(channel.clone());
+            } else if env.cx.leaving != Leaving::No {
+                // No further message will fill the batch, and a node without neighbors leaves at once.
+                return Sending::Swarm(BATCH_BYTES_MAX);
             }
-            sending => sending,
         }
+        sending
     }
 
     /// Stops waiting for a link to take a seed once the last one is gone, so that an outbox gets the messages.
@@ -227,7 +264,8 @@ impl Publisher {
         if is_controlled(env)
             && let Some(outgoing) = self.publishing.channels.get_mut(channel)
         {
-            outgoing.congestion.note_batch(now, sending, last, bytes, now + ack_timeout(env));
+            let batch = Sent { channel: channel.clone(), last, bytes, late_at: now + ack_timeout(env) };
+            self.publishing.congestion.note_batch(now, &mut outgoing.rate, sending, batch);
         }
     }
 
@@ -241,21 +279,32 @@ impl Publisher {
         self.publishing.busy().any(|(channel, outgoing)| {
             let stream = cx.own_stream(channel);
             let custodians = || links.flooding().filter(is_custodian).filter(|link| link.follows(&stream));
-            let has_all =
-                |link: &&Link| broadcast.acked_by(link.id, channel) >= outgoing.congestion.last_swarmed;
+            let has_all = |link: &&Link| broadcast.acked_by(link.id, channel) >= outgoing.rate.last_swarmed;
             custodians().filter(has_all).count() < custodians().count().min(2)
         })
     }
 
-    /// Updates a channel's bytes in flight after an acknowledgement. Returns whether they have decreased.
-    pub(super) fn update_in_flight(&mut self, env: &Env<'_>, now: Time, channel: &ChannelName) -> bool {
-        let publishing = &mut self.publishing;
-        let outgoing = publishing.channels.get_mut(channel);
-        let Some(outgoing) = outgoing.filter(|outgoing| outgoing.congestion.in_flight > 0) else {
-            return false;
+    /// Updates the bytes in flight after an acknowledgement in `channels`, and sends what has waited for room.
+    pub(super) fn update_in_flight<'a>(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        channels: impl Iterator<Item = &'a ChannelName>,
+    ) {
+        if self.publishing.congestion.unacked.is_empty() {
+            return;
+        }
+        let acked_by_all = |channel| {
+            let acked = env.links.flooding().filter_map(|link| owed_ack(env, link, channel)).min();
+            (
+                channel,
+                acked.or_else(|| self.publishing.position(channel, |own| own.flooded)).unwrap_or_default(),
+            )
         };
-        let acked = env.links.flooding().filter_map(|link| owed_ack(env, link, channel)).min();
-        outgoing.congestion.note_acked(now, &mut publishing.push_window, acked.unwrap_or(outgoing.flooded))
+        let acked = channels.map(acked_by_all).collect();
+        for channel in self.publishing.congestion.note_acked(now, &acked) {
+            self.sign_next(env, now, &channel);
+        }
     }
 }
 
@@ -296,9 +345,13 @@ mod tests {
     #[derive(Default)]
     struct Channel {
         congestion: Congestion,
-        window: PushWindow,
+        rate: ChannelRate,
         now: Time,
         last: Sequence,
+    }
+
+    fn name() -> ChannelName {
+        ChannelName::new("c").unwrap()
     }
 
     impl Channel {
@@ -307,20 +360,25 @@ mod tests {
             let mut pushed = 0;
             while let sending @ Sending::Push(limit) = self.decide(BACKLOG) {
                 let bytes = (limit / message).max(1) * message;
-                self.last = self.last.next();
-                self.congestion.note_batch(self.now, sending, self.last, bytes, self.now + QUEUE_DELAY_MAX);
+                self.send(sending, bytes);
                 pushed += bytes;
             }
             pushed
         }
 
         fn decide(&mut self, backlog: Backlog) -> Sending {
-            self.congestion.decide(self.now, &mut self.window, backlog)
+            self.congestion.decide(self.now, &self.rate, backlog)
+        }
+
+        fn send(&mut self, sending: Sending, bytes: usize) {
+            self.last = self.last.next();
+            let batch = Sent { channel: name(), last: self.last, bytes, late_at: self.now + QUEUE_DELAY_MAX };
+            self.congestion.note_batch(self.now, &mut self.rate, sending, batch);
         }
 
         fn acknowledge_after(&mut self, delay: Duration) {
             self.now = self.now + delay;
-            self.congestion.note_acked(self.now, &mut self.window, self.last);
+            self.congestion.note_acked(self.now, &BTreeMap::from([(&name(), self.last)]));
         }
     }
 
@@ -363,8 +421,7 @@ mod tests {
         for _ in 0..1000 {
             let sending = channel.decide(Backlog { bytes: 200, is_mesh_late: true, ..BACKLOG });
             assert_eq!(sending, Sending::Push(BATCH_MIN));
-            channel.last = channel.last.next();
-            channel.congestion.note_batch(channel.now, sending, channel.last, 200, channel.now);
+            channel.send(sending, 200);
             channel.now = channel.now + 50 * MS;
         }
     }

@@ -11,7 +11,7 @@ use peerchannel_wire::limits::{
 use peerchannel_wire::{Attributes, Batch, Body, Predecessor, Sequence, UnsignedBatch};
 
 use super::budget::Cost;
-use super::congestion::{Congestion, Sending};
+use super::congestion::{ChannelRate, Sending};
 use super::hold::Held;
 use super::window::Priority;
 use crate::time::Time;
@@ -122,7 +122,7 @@ pub(crate) struct Outgoing {
     pub(super) unconfirmed_bytes: usize,
     /// How many of this channel's bytes have been sent, and how many of them all members have acknowledged.
     pub(super) spread: MeshProgress,
-    pub(super) congestion: Congestion,
+    pub(super) rate: ChannelRate,
     /// The priority relative to this node's other channels.
     pub(super) priority: Priority,
     /// The delay beyond which messages are skipped, if the channel is a live feed.

@@ -13,7 +13,7 @@ use peerchannel_wire::{
 
 use super::acks::commits_alone;
 use super::budget::Cost;
-use super::congestion::Sending;
+use super::congestion::{Congestion, Sending};
 use super::hold::Held;
 use super::outgoing::{Outgoing, Unsent, window_cost};
 use super::{Env, Publisher};
@@ -384,6 +384,7 @@ impl Publisher {
             positions.push((channel, flooded));
         }
         self.publishing.restart_released();
+        self.publishing.congestion = Congestion::default();
         env.broadcast.restart_local(positions);
     }
 

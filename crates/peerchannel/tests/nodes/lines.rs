@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use peerchannel::{Config, Incoming, Mesh, Role, Subscription};
 use peerchannel_simnet::{Conditions, Network};
+use peerchannel_wire::Features;
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::world::{next_message, within};
 
@@ -37,15 +38,19 @@ impl Homes {
         Self::with_config(count, loss, &config).await
     }
 
-    /// Starts members with an RTT of 20 ms.
     async fn with_config(count: usize, loss: f64, config: &Config) -> Self {
+        Self::with_features(count, loss, config, Features::SUPPORTED).await
+    }
+
+    /// Starts members with an RTT of 20 ms.
+    async fn with_features(count: usize, loss: f64, config: &Config, features: Features) -> Self {
         let network =
             Network::new(1, Conditions { loss, ..Conditions::default() }, |_, _| Duration::from_millis(10));
         let mut members = Vec::new();
         for index in 0..count {
             network.set_line(address(index), RATE, RATE);
             let join = Mesh::join("m").open().socket(network.socket(address(index))).config(config.clone());
-            members.push(join.resolver(format!("static:{}", address(0))).await.unwrap());
+            members.push(join.offer(features).resolver(format!("static:{}", address(0))).await.unwrap());
         }
         sleep(Duration::from_secs(15)).await;
         Self { network, members }
@@ -74,6 +79,28 @@ impl Homes {
             receiving.join_all().await;
             begun.elapsed()
         })
+    }
+
+    /// Publishes messages of 2,000 bytes at a steady `rate` in bits per second, to `channels` channels in turn. Returns the
+    /// time until all members have them, which must be without a gap.
+    async fn spread(&self, channels: u32, messages: u32, rate: u32) -> Duration {
+        let mut receiving = JoinSet::new();
+        for mesh in &self.members[1..] {
+            let mut subscription = mesh.subscribe_matching("c/#").unwrap();
+            receiving.spawn(async move {
+                for _ in 0..messages {
+                    next_message(&mut subscription).await;
+                }
+            });
+        }
+        let begun = Instant::now();
+        for number in 0..messages {
+            sleep_until(begun + Duration::from_secs(2000 * 8) * number / rate).await;
+            let channel = self.members[0].channel(format!("c/{}", number % channels));
+            channel.publish(vec![0; 2000]).await.unwrap();
+        }
+        receiving.join_all().await;
+        begun.elapsed()
     }
 
     async fn until_swarmed(&self, batches: u64) {
@@ -137,6 +164,27 @@ async fn members_share_the_upload() {
         let stats = member.stats().await.unwrap();
         assert!(stats.bytes_out < 600 * SIZE as u64 * 5 / 4 && stats.mesh.duplicates < 12, "{stats:?}");
     }
+}
+
+/// Each channel alone is quiet. Their 1.5 MB are offered within 2 s.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn many_light_channels_share_the_upload_too() {
+    let homes = Homes::with_config(5, 0.0, &Config::default()).await;
+    let took = homes.spread(100, 750, 6_000_000).await;
+    assert!(took < Duration::from_secs(3), "{took:?}");
+}
+
+/// Without the swarm, all streams wait in one queue. Their 2 MB need 16 s on the slow line, and about 140 s if
+/// each stream is repaired by itself.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn queued_messages_of_many_streams_are_not_pulled_from_other_neighbors() {
+    let homes =
+        Homes::with_features(4, 0.0, &Config::default(), Features::SUPPORTED & !Features::SWARM).await;
+    homes.network.set_line(address(3), RATE / 10, RATE / 10);
+    let took = homes.spread(50, 1000, 2_000_000).await;
+    assert!(took < Duration::from_secs(64), "{took:?}");
 }
 
 /// A publisher need not wait for a reader while retention covers what it lacks, so the stream is larger than that.

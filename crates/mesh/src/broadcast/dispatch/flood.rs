@@ -13,7 +13,6 @@ use super::{Broadcast, recovery_parts};
 use crate::broadcast::baseline::{is_presumed_history, skip_if_history};
 use crate::broadcast::chunked::is_sent_in_chunks;
 use crate::broadcast::env::{BroadcastEvent, Env};
-use crate::broadcast::repair::compare_with_parent;
 use crate::broadcast::stream::{BatchArrival, Evidence, FollowError, Inserted, Loss};
 use crate::broadcast::swarm::Piece;
 use crate::context::Job;
@@ -56,8 +55,8 @@ impl Broadcast {
             Err(FollowError::Unselected) => return,
         };
         inbound.record_copy(now, from, last, flood.route);
-        if inbound.flow().has_backlog() {
-            compare_with_parent(env, &mut recovery_parts!(self), now, from, &flood);
+        if inbound.repair().is_some() && !flood.batch.is_swarmed() {
+            self.recovery.on_awaited_batch(env, &mut recovery_parts!(self), now, from, &flood);
         }
         if self.recovery.defer_until_dated(
             env,
@@ -194,7 +193,7 @@ impl Broadcast {
             // Only a parent of an earlier release pushes swarmed batches.
             let pushes = |parent| !env.links.supports(parent, Features::SWARM);
             if !is_swarmed || self.tree.parent_on(stream.origin, route).is_some_and(pushes) {
-                self.tree.note_first_copy(env, *first, stream.origin, route);
+                self.tree.note_first_copy(env, now, *first, stream.origin, route);
             }
         }
         let forwardable = if barred.is_empty() {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use peerchannel_wire::{Batch, Route, Sequence, StreamId, StreamRange};
 
-use super::slow_parent::on_parent_ihave;
+use super::slow_parent::supplier;
 use super::{LossRecovery, RecoveryParts};
 use crate::broadcast::baseline::{needs_timeline, request_timeline};
 use crate::broadcast::env::{BroadcastEvent, Env};
@@ -81,7 +81,7 @@ impl LossRecovery {
                 Advertised::partial(range.first(), range.last()),
             );
             if !parts.streams.is_swarmed(range.stream(), range.first()) {
-                on_parent_ihave(env.cx, parts, now, from, range);
+                self.on_parent_ihave(env, parts, now, from, range);
             }
         }
     }
@@ -216,7 +216,8 @@ impl LossRecovery {
                 let rtt = asked.and_then(|id| env.links.get(id)).map_or(Duration::ZERO, |l| l.rtt);
                 let wait = if asked.is_some() { PULL_TIMEOUT_MIN.max(rtt * 4).max(timeout) } else { timeout };
                 let due = inbound.flow().due(env.cx.health.factor(now)).filter(|_| asked.is_none());
-                let next_poll = inbound.flow().next_poll(due.map_or(now + wait, |due| due.min(now + wait)));
+                let next_poll = due.map_or(now + wait, |due| due.min(now + wait));
+                let next_poll = self.trial_or(now, supplier(env, parts, stream), next_poll);
                 env.cx.timers.set(Timer::Repair(stream.clone()), next_poll);
             }
             None => {

@@ -1,5 +1,6 @@
 //! Loss detection and recovery: digests, pulls, and answers to pulls (docs/protocol.md section 4.5).
 
+mod backlog;
 mod catch_up;
 mod detect;
 mod digest;
@@ -15,12 +16,12 @@ use std::time::Duration;
 
 use peerchannel_wire::StreamRange;
 
+use self::backlog::Backlog;
 pub(crate) use self::catch_up::send_ended_positions;
 pub(crate) use self::detect::Advertised;
 pub(crate) use self::digest::request_positions;
 use self::pull_window::PullWindow;
 use self::serve::SERVING_MAX;
-pub(crate) use self::slow_parent::compare_with_parent;
 use crate::broadcast::baseline::JoinBaseline;
 use crate::broadcast::chunked::ChunkTransfers;
 use crate::broadcast::env::BroadcastEvent;
@@ -69,6 +70,8 @@ struct Neighbor {
     /// empty. Holds at most one range per channel.
     offered: VecDeque<StreamRange>,
     pulls: PullWindow,
+    /// The queue that the neighbor has, or last had, for this node.
+    backlog: Option<Backlog>,
     digest_interval: Duration,
     /// When the neighbor was last sent a fingerprint of all positions.
     digest_sent: Option<Time>,

@@ -7,16 +7,16 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::limits::BATCH_BYTES_MAX;
 use peerchannel_wire::{ControlFrame, Sequence, StreamId, StreamRange};
 
+use super::backlog::Backlog;
 use super::detect::{REPAIR_MAX, REPAIR_MIN};
-use super::slow_parent::{on_trial_refused, start_trial};
+use super::slow_parent::supplier;
 use super::swarmed::{SwarmVerdict, defer_to_swarm};
 use super::{LossRecovery, RecoveryParts};
 use crate::broadcast::baseline::request_timeline;
 use crate::broadcast::env::Env;
-use crate::broadcast::stream::{Inbound, Loss, PULL_TIMEOUT_MIN, Repair, SERVE_TIMEOUT, StreamTable};
+use crate::broadcast::stream::{Flow, Inbound, Loss, PULL_TIMEOUT_MIN, Repair, SERVE_TIMEOUT, StreamTable};
 use crate::context::{Context, Timer};
 use crate::incomplete::IncompleteReason;
 use crate::input::LinkId;
@@ -43,9 +43,6 @@ struct PullPlan {
     holes: Holes,
     /// Whether other messages of the stream are still arriving.
     is_arriving: bool,
-    /// The time that this node's parent in the broadcast tree is expected to need to send its next batch. Set
-    /// only if the parent is congested.
-    slow_batch_time: Option<Duration>,
     /// Whether the eager-push fallback is active, because neighbors are withholding messages.
     fallback: bool,
     /// The neighbor to ask first, if one is most likely to have the messages.
@@ -67,7 +64,7 @@ impl LossRecovery {
             env.cx.timers.set(Timer::Repair(stream.clone()), now + REPAIR_MIN);
             return None;
         }
-        start_trial(env, parts, now, stream);
+        self.start_trial(env, parts, now, stream);
         let holes = pullable_holes(env, parts.streams, now, stream)?;
         let swarm = defer_to_swarm(env, parts, now, stream, &holes);
         if swarm == SwarmVerdict::Wait {
@@ -82,7 +79,7 @@ impl LossRecovery {
         }
         let plan = match swarm {
             SwarmVerdict::Repair { holes, source } => {
-                PullPlan { holes, is_arriving: false, slow_batch_time: None, fallback: false, source }
+                PullPlan { holes, is_arriving: false, fallback: false, source }
             }
             _ => self.plan_pull(env, parts, now, stream, holes)?,
         };
@@ -120,7 +117,7 @@ impl LossRecovery {
                     self.detect_loss(env, parts, now, &key.0);
                 }
             }
-            if on_trial_refused(env.cx, parts.streams, now, from, range.stream()) {
+            if self.on_trial_refused(env, parts, now, from, range.stream()) {
                 continue;
             }
             let Some(inbound) = parts.streams.get_mut(range.stream()) else { continue };
@@ -146,22 +143,19 @@ impl LossRecovery {
         stream: &StreamId,
         mut holes: Holes,
     ) -> Option<PullPlan> {
-        let batch_time = env.cx.config.transfer_time_at_min_rate(BATCH_BYTES_MAX).min(REPAIR_MAX);
         let health = env.cx.health.factor(now);
         let route = parts.streams.get(stream)?.route();
         let fallback = parts.tree.needs_fallback_for(env, now, stream.origin, route);
         let has_parent = parts.tree.parent_of(parts.streams, stream).is_some();
+        let parent = supplier(env, parts, stream);
         let inbound = parts.streams.get_mut(stream)?;
         let through = inbound.known_through();
         let is_last = inbound.first_gap_end() == Some(through);
         let repair = inbound.repair()?;
-        // If messages arrive slowly and none was refused, the asked neighbor is working through its queue.
-        // Asking others too would fill the link with duplicates.
-        let slow_batch_time = inbound.flow().batch_time(now, batch_time).filter(|_| !repair.has_refusals());
-        // The sender may share the link with another.
-        let slow_batch_time = slow_batch_time.map(|time| time * 2);
-        let late =
-            self.reorder_delay.clamp(PULL_TIMEOUT_MIN, REPAIR_MAX).max(slow_batch_time.unwrap_or_default());
+        // While the parent or the asked neighbor works through its queue, asking others would fill the line with duplicates.
+        let backlogs = [parent, repair.asked()].map(|link| self.backlog(now, link).map(Backlog::busy_until));
+        let busy_until = backlogs.into_iter().flatten().max().filter(|_| !repair.has_refusals() && !fallback);
+        let late = self.reorder_delay.clamp(PULL_TIMEOUT_MIN, REPAIR_MAX);
         let asked = repair.asked().and_then(|id| env.links.get(id));
         let is_silent = fallback
             && asked.is_some_and(|link| {
@@ -169,37 +163,44 @@ impl LossRecovery {
                     || !env.policy.scores().of(link).unanswered.is_none()
             });
         let serves = repair.asked().is_some() && !repair.has_refusals() && !is_silent;
-        let answer_due = if is_last {
-            (inbound.heard() + late * 2).min(repair.asked_at() + SERVE_TIMEOUT)
-        } else {
-            // Later messages are pushed by other neighbors, and take their share of a slow link.
-            repair.asked_at() + slow_batch_time.filter(|_| !fallback).unwrap_or_default()
-        };
-        if serves && now < answer_due {
-            env.cx.timers.set(Timer::Repair(stream.clone()), inbound.flow().next_poll(answer_due));
+        let arriving_until = is_last.then(|| inbound.heard() + late * 2);
+        let answer_due = arriving_until.max(busy_until).map(|due| due.min(repair.asked_at() + SERVE_TIMEOUT));
+        if let Some(due) = answer_due.filter(|due| serves && now < *due) {
+            env.cx.timers.set(Timer::Repair(stream.clone()), self.trial_or(now, parent, due));
             return None;
         }
+        let is_new = repair.asked().is_none() && !repair.has_refusals();
         // While messages arrive, a long missing tail is in flight, and pulling it would duplicate it.
-        let arriving_until = match slow_batch_time {
-            Some(_) => (inbound.heard() + late * 2).min(inbound.flow().stalled_since() + SERVE_TIMEOUT),
+        let arriving_until = match busy_until {
+            Some(until) => until.min(inbound.flow().stalled_since() + SERVE_TIMEOUT),
             None => inbound.flow().in_flight_until(late, health),
         };
         let is_arriving = !fallback && now < arriving_until;
         if is_arriving {
-            inbound.flow().exclude_in_flight(&mut holes, through, slow_batch_time.is_some());
+            if busy_until.is_some() {
+                inbound.flow_mut().mark_queued();
+            }
+            inbound.flow().exclude_in_flight(&mut holes, through, busy_until.is_some());
             if holes.is_empty() {
-                env.cx.timers.set(Timer::Repair(stream.clone()), inbound.flow().next_poll(arriving_until));
+                env.cx.timers.set(Timer::Repair(stream.clone()), self.trial_or(now, parent, arriving_until));
                 return None;
             }
         }
-        let is_new = repair.asked().is_none() && !repair.has_refusals();
-        let may_be_queued = !is_arriving && is_last && is_new && !fallback && has_parent;
-        if may_be_queued && inbound.flow_mut().expect_backlog(now, &holes) {
-            start_trial(env, parts, now, stream);
+        // The parent may be sending a large batch on a slow line.
+        let may_be_queued = !is_arriving && is_last && is_new && !fallback && !inbound.flow().is_queued();
+        if may_be_queued
+            && has_parent
+            && Flow::suggests_queue(&holes)
+            && let Some(since) = inbound.flow().awaited_since(inbound.contiguous())
+            && let Some(parent) = parent.and_then(|id| env.links.get(id))
+        {
+            inbound.flow_mut().mark_queued();
+            self.assume_backlog(now, parent, Backlog::new(since, now));
+            self.start_trial(env, parts, now, stream);
             env.cx.timers.set(Timer::Repair(stream.clone()), now + PULL_TIMEOUT_MIN);
             return None;
         }
-        Some(PullPlan { holes, is_arriving, slow_batch_time, fallback, source: None })
+        Some(PullPlan { holes, is_arriving, fallback, source: None })
     }
 
     /// Records which neighbors failed to deliver a stream's first missing message in time. These may be the
@@ -305,22 +306,24 @@ impl LossRecovery {
         let (rtt, window) = (link.rtt, &mut self.peers.of_mut(link).pulls);
         window.note_pull(now, stream);
         let catching_up = window.is_catching_up();
+        let parent = supplier(env, parts, stream);
         let Some(inbound) = parts.streams.get_mut(stream) else { return };
         let is_hole =
             plan.is_arriving && inbound.first_gap_end().is_some_and(|end| end < inbound.known_through());
         let route = inbound.route();
         let Some(missing) = inbound.repair().map(Repair::missing) else { return };
-        let by_tree = !catching_up && !inbound.flow().is_swarmed(missing);
+        // A parent that delivers other streams, or late messages, has a queue. Only a trial replaces it.
+        let pushed = parts.tree.parent_pushed(stream.origin, route);
+        let has_queue = (pushed > inbound.flow().last_arrival() && now.since(pushed) < PULL_TIMEOUT_MIN)
+            || self.backlog(now, parent).is_some();
+        let by_tree = !catching_up && !has_queue && !inbound.flow().is_swarmed(missing);
         send_pull(env.cx, now, link, stream, inbound, plan.holes);
         // A parent that pushes the messages after a hole is working, and had the hole itself.
-
         if by_tree && !(is_hole && parts.tree.tolerate_hole(stream.origin, route)) {
             parts.tree.graft_to_source(env, now, neighbor, stream.origin, route);
         }
-        let answer_by = now + PULL_TIMEOUT_MIN.max(rtt * 4).max(plan.slow_batch_time.unwrap_or_default());
-        let next_poll =
-            parts.streams.get(stream).map_or(answer_by, |inbound| inbound.flow().next_poll(answer_by));
-        env.cx.timers.set(Timer::Repair(stream.clone()), next_poll);
+        let answer_by = now + PULL_TIMEOUT_MIN.max(rtt * 4);
+        env.cx.timers.set(Timer::Repair(stream.clone()), self.trial_or(now, parent, answer_by));
     }
 
     /// Handles a stream whose missing messages no neighbor can be asked for, because all neighbors that had
@@ -413,7 +416,7 @@ fn pullable_holes(
     let isolated = env.links.flooding().next().is_none();
     let inbound = streams.get_mut(stream)?;
     let holes = inbound.missing(inbound.known_through());
-    let has_backlog = inbound.flow().has_backlog();
+    let has_backlog = inbound.flow().is_queued();
     let repair = inbound.repair_mut()?;
     let next_poll = if isolated {
         // The repair limit counts only while there is a neighbor to ask.

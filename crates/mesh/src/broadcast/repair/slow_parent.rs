@@ -6,133 +6,169 @@
 //! from the parent, and occasionally pulls one message from another neighbor. If that neighbor is much
 //! faster, it becomes the parent (docs/protocol.md section 4.5).
 
-use std::time::Duration;
-
 use peerchannel_wire::{ControlFrame, Flood, Sequence, StreamId, StreamRange};
 
-use super::RecoveryParts;
+use super::backlog::Backlog;
+use super::{LossRecovery, RecoveryParts};
 use crate::broadcast::env::Env;
 use crate::broadcast::stream::{PULL_TIMEOUT_MIN, StreamTable};
 use crate::context::{Context, Timer};
 use crate::input::LinkId;
+use crate::links::Link;
 use crate::time::Time;
 
-/// Handles an announcement from a congested parent by pulling the announced messages at once. The parent
-/// sends them after the messages that it has already queued.
-pub(super) fn on_parent_ihave(
-    cx: &mut Context,
-    parts: &mut RecoveryParts<'_>,
-    now: Time,
-    from: LinkId,
-    range: &StreamRange,
-) {
-    let stream = range.stream();
-    if parts.tree.parent_of(parts.streams, stream) != Some(from) {
-        return;
+impl LossRecovery {
+    /// Returns the backlog of a link that is busy with it.
+    pub(super) fn backlog(&self, now: Time, link: Option<LinkId>) -> Option<&Backlog> {
+        self.peers.by_id(link?).backlog.as_ref().filter(|backlog| now < backlog.busy_until())
     }
-    let Some(inbound) = parts.streams.get_mut(stream) else { return };
-    let Some(first) = inbound.flow_mut().on_parent_ihave(now, range.first(), range.last()) else { return };
-    let is_hole = inbound.first_gap_end().is_some_and(|end| end < range.last());
-    let contiguous = inbound.contiguous();
-    let Some(repair) = inbound.repair_mut() else { return };
-    // Messages up to here were already pulled, from this neighbor or another.
-    let asked_to = repair.asked().map_or(Sequence::ZERO, |_| repair.asked_to());
-    let first = first.max(contiguous.max(asked_to).next());
-    let Some(news) = StreamRange::new(stream.clone(), first, range.last()) else { return };
-    // Repeated announcements must not postpone the timeout of the repair.
-    if repair.asked() == Some(from) {
-        repair.extend_pull(range.last());
-    } else if repair.asked().is_none() && !is_hole {
-        repair.record_advertised_pull(now, from, range.last());
-        cx.timers.set(Timer::Repair(stream.clone()), now + PULL_TIMEOUT_MIN);
-    }
-    cx.send_control(from, ControlFrame::Pull(vec![news]));
-}
 
-/// Starts a speed test (a *trial*) if one is due. This node pulls one message from another neighbor, to
-/// compare that neighbor's speed with the congested parent's.
-pub(super) fn start_trial(env: &mut Env<'_>, parts: &mut RecoveryParts<'_>, now: Time, stream: &StreamId) {
-    let parent = parts.tree.parent_of(parts.streams, stream);
-    let Some(inbound) = parts.streams.get_mut(stream) else { return };
-    let missing = inbound.contiguous().next();
-    if inbound.flow().is_swarmed(missing) {
-        // Swarmed batches do not come from the parent, so its pace is irrelevant.
-        inbound.flow_mut().clear_backlog();
+    /// Returns the backlog of a link, which is `new` unless it has one.
+    pub(super) fn assume_backlog(&mut self, now: Time, link: &Link, new: Backlog) -> &mut Backlog {
+        let backlog = &mut self.peers.of_mut(link).backlog;
+        backlog.take_if(|backlog| backlog.busy_until() <= now);
+        backlog.get_or_insert(new)
     }
-    let Some(backlog) = inbound.flow_mut().backlog_mut() else { return };
-    if !backlog.is_due(now) {
-        return;
-    }
-    let tried = backlog.trial_link();
-    // A neighbor with an outstanding pull would replace that pull by this one.
-    let asked = inbound.repair().and_then(|repair| repair.asked());
 
-    let is_other = |id| ![parent, asked, tried].contains(&Some(id));
-    let others = inbound.sources().iter().filter(|(id, has)| is_other(*id) && *has >= missing);
-    let others = others.filter_map(|(id, _)| env.links.get(id));
-    let able =
-        others.filter(|link| link.carries_floods() && env.policy.scores().of(link).unanswered.is_none());
-    // Rotate through the candidates.
-    let next = able.map(|link| link.id).min_by_key(|id| (tried > Some(*id), *id));
-    let (Some(next), Some(request)) = (next, StreamRange::new(stream.clone(), missing, missing)) else {
-        return;
-    };
-    if let Some(backlog) = inbound.flow_mut().backlog_mut() {
-        backlog.begin_trial(now, next);
+    /// Returns `time`, or that of the next trial against `parent` if it is earlier.
+    pub(super) fn trial_or(&self, now: Time, parent: Option<LinkId>, time: Time) -> Time {
+        self.backlog(now, parent).map_or(time, |backlog| backlog.try_at().min(time))
     }
-    env.cx.send_control(next, ControlFrame::Pull(vec![request]));
-}
 
-/// Updates the speed comparison between a congested parent and the neighbor that is being tested, when a
-/// batch arrives. Makes that neighbor the parent if it was much faster.
-pub(crate) fn compare_with_parent(
-    env: &mut Env<'_>,
-    parts: &mut RecoveryParts<'_>,
-    now: Time,
-    from: LinkId,
-    flood: &Flood,
-) {
-    let (stream, bytes) = (&flood.stream, flood.batch.encoded().len());
-    let parent = parts.tree.parent_of(parts.streams, stream);
-    let rtt = env.links.get(from).map_or(Duration::ZERO, |link| link.rtt);
-    let Some(inbound) = parts.streams.get_mut(stream) else { return };
-    let is_news = !inbound.has_all(flood.batch.first(), flood.batch.last());
-    let Some(backlog) = inbound.flow_mut().backlog_mut() else { return };
-    if parent == Some(from) {
-        if is_news {
-            backlog.note_pushed(now, bytes);
+    /// Handles an announcement from a congested parent by pulling the announced messages at once. The parent
+    /// sends them after the messages that it has already queued.
+    pub(super) fn on_parent_ihave(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        from: LinkId,
+        range: &StreamRange,
+    ) {
+        let stream = range.stream();
+        let parent = parts.tree.parent_of(parts.streams, stream).filter(|parent| *parent == from);
+        let Some(parent) = parent.and_then(|id| env.links.get(id)) else { return };
+        let Some(inbound) = parts.streams.get_mut(stream) else { return };
+        let Some(first) = inbound.flow_mut().on_parent_ihave(range.first(), range.last()) else { return };
+        let is_hole = inbound.first_gap_end().is_some_and(|end| end < range.last());
+        let contiguous = inbound.contiguous();
+        let Some(repair) = inbound.repair_mut() else { return };
+        self.assume_backlog(now, parent, Backlog::new(now, now + PULL_TIMEOUT_MIN));
+        // Messages up to here were already pulled, from this neighbor or another.
+        let asked_to = repair.asked().map_or(Sequence::ZERO, |_| repair.asked_to());
+        let first = first.max(contiguous.max(asked_to).next());
+        let Some(news) = StreamRange::new(stream.clone(), first, range.last()) else { return };
+        // Repeated announcements must not postpone the timeout of the repair.
+        if repair.asked() == Some(from) {
+            repair.extend_pull(range.last());
+        } else if repair.asked().is_none() && !is_hole {
+            repair.record_advertised_pull(now, from, range.last());
+            env.cx.timers.set(Timer::Repair(stream.clone()), now + PULL_TIMEOUT_MIN);
         }
-        return;
+        env.cx.send_control(from, ControlFrame::Pull(vec![news]));
     }
-    let Some(asked_at) = backlog.end_trial(from) else { return };
-    if backlog.is_outperformed(now, bytes, now.since(asked_at).saturating_sub(rtt)) {
-        replace_parent(env, parts, now, from, stream, flood.batch.last());
+
+    /// Starts a trial if one is due: pulls one message from another neighbor, to compare its speed with the parent's.
+    pub(super) fn start_trial(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &RecoveryParts<'_>,
+        now: Time,
+        stream: &StreamId,
+    ) {
+        let parent = supplier(env, parts, stream);
+        let (Some(link), Some(inbound)) =
+            (parent.and_then(|id| env.links.get(id)), parts.streams.get(stream))
+        else {
+            return;
+        };
+        let Some(backlog) = &mut self.peers.of_mut(link).backlog else { return };
+        let missing = inbound.contiguous().next();
+        // Swarmed batches do not come from the parent, so its pace is irrelevant.
+        if backlog.busy_until() <= now || !backlog.take_trial_turn(now) || inbound.flow().is_swarmed(missing)
+        {
+            return;
+        }
+        let tried = backlog.trial_link();
+        // A neighbor with an outstanding pull would replace that pull by this one.
+        let asked = inbound.repair().and_then(|repair| repair.asked());
+        let is_other = |id| ![parent, asked, tried].contains(&Some(id));
+        let others = inbound.sources().iter().filter(|(id, has)| is_other(*id) && *has >= missing);
+        let others = others.filter_map(|(id, _)| env.links.get(id));
+        let able =
+            others.filter(|link| link.carries_floods() && env.policy.scores().of(link).unanswered.is_none());
+        // Rotate through the candidates.
+        let next = able.map(|link| link.id).min_by_key(|id| (tried > Some(*id), *id));
+        if let (Some(next), Some(request)) = (next, StreamRange::new(stream.clone(), missing, missing)) {
+            backlog.begin_trial(now, next, stream);
+            env.cx.send_control(next, ControlFrame::Pull(vec![request]));
+        }
+    }
+
+    /// Measures a link by a batch of a stream that lacks messages. If it answers a trial, and was much faster than the
+    /// parent, its sender becomes the parent.
+    pub(crate) fn on_awaited_batch(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        from: LinkId,
+        flood: &Flood,
+    ) {
+        let stream = &flood.stream;
+        let bytes = flood.batch.encoded().len();
+        let (Some(link), Some(inbound)) = (env.links.get(from), parts.streams.get(stream)) else { return };
+        if let Some(parent) = supplier(env, parts, stream).and_then(|id| env.links.get(id))
+            && let Some(backlog) = &mut self.peers.of_mut(parent).backlog
+            && let Some(asked_at) = backlog.end_trial(from, stream)
+        {
+            if backlog.is_outperformed(now, bytes, now.since(asked_at).saturating_sub(link.rtt)) {
+                self.peers.of_mut(parent).backlog = None;
+                replace_parent(env, parts, now, from, stream, flood.batch.last());
+            }
+            return;
+        }
+        // Any peer can send duplicates.
+        if inbound.has_all(flood.batch.first(), flood.batch.last()) {
+            return;
+        }
+        let awaited_since = inbound.flow().awaited_since(flood.batch.first());
+        let is_late = awaited_since.is_some_and(|since| now.since(since) >= PULL_TIMEOUT_MIN);
+        if is_late || self.backlog(now, Some(from)).is_some() {
+            let overdue_at = inbound.flow().due(env.cx.health.factor(now)).unwrap_or(now);
+            self.assume_backlog(now, link, Backlog::new(now, overdue_at)).note_batch(now, bytes);
+        }
+    }
+
+    /// Handles a neighbor's refusal of a pull. Returns `false` unless that pull was a trial.
+    ///
+    /// If the parent has stalled, this node also pulls all missing messages from `from`. The answer shows which
+    /// of them are no longer available.
+    pub(super) fn on_trial_refused(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        from: LinkId,
+        stream: &StreamId,
+    ) -> bool {
+        let parent = supplier(env, parts, stream);
+        let Some(parent) = parent.and_then(|id| env.links.get(id)) else { return false };
+        let backlog = &mut self.peers.of_mut(parent).backlog;
+        if backlog.as_mut().and_then(|backlog| backlog.end_trial(from, stream)).is_none() {
+            return false;
+        }
+        if backlog.take_if(|backlog| backlog.is_stalled()).is_some() {
+            pull_all_after(env.cx, parts.streams, now, from, stream, Sequence::ZERO);
+        }
+        true
     }
 }
 
-/// Handles a neighbor's refusal of a pull, if that pull was a speed test. A speed test checks whether the
-/// neighbor `from` is faster than this node's congested tree parent. Returns `false` if the pull was no such
-/// test.
-///
-/// If the parent has stalled, this node also pulls all missing messages from `from`. The answer shows which
-/// of them are no longer available.
-pub(super) fn on_trial_refused(
-    cx: &mut Context,
-    streams: &mut StreamTable,
-    now: Time,
-    from: LinkId,
-    stream: &StreamId,
-) -> bool {
-    let Some(inbound) = streams.get_mut(stream) else { return false };
-    let Some(backlog) = inbound.flow_mut().backlog_mut() else { return false };
-    if backlog.end_trial(from).is_none() {
-        return false;
-    }
-    if backlog.is_stalled() {
-        inbound.flow_mut().clear_backlog();
-        pull_all_after(cx, streams, now, from, stream, Sequence::ZERO);
-    }
-    true
+/// Returns the neighbor that pushes a stream: the parent, or the publisher if a fully connected mesh has built no tree.
+pub(super) fn supplier(env: &Env<'_>, parts: &RecoveryParts<'_>, stream: &StreamId) -> Option<LinkId> {
+    let parent = parts.tree.parent_of(parts.streams, stream);
+    parent.or_else(|| env.links.up_to(stream.origin).map(|link| link.id))
 }
 
 /// Pulls all missing messages after `after` from a neighbor.

@@ -6,7 +6,6 @@ use std::time::Duration;
 use peerchannel_wire::limits::{BATCH_BYTES_MAX, SEQUENCE_MAX};
 use peerchannel_wire::{Batch, Sequence};
 
-use super::backlog::{Backlog, TRIAL_DELAY};
 use super::live::{LiveFeed, live_wait};
 use crate::time::Time;
 
@@ -39,8 +38,8 @@ pub(crate) struct Flow {
     /// The latest range of consecutive messages that this node's tree parent only announced, instead of
     /// pushing them.
     announced: Option<(Sequence, Sequence)>,
-    /// The throughput of the parent, while it is congested.
-    backlog: Option<Box<Backlog>>,
+    /// Whether the missing messages have been found to wait in the parent's queue.
+    is_queued: bool,
     /// The message that this node is waiting to receive, and when the wait began. At the start of a wait,
     /// this node chooses the newest message that it knows to exist.
     awaited: Option<(Sequence, Time)>,
@@ -128,8 +127,8 @@ impl Flow {
 
     /// Records a range that the parent announced instead of pushing. Returns the first newly announced
     /// message, or `None` if the range adds nothing.
-    pub(crate) fn on_parent_ihave(&mut self, now: Time, first: Sequence, last: Sequence) -> Option<Sequence> {
-        self.backlog.get_or_insert_with(|| Box::new(Backlog::new(now, now + TRIAL_DELAY)));
+    pub(crate) fn on_parent_ihave(&mut self, first: Sequence, last: Sequence) -> Option<Sequence> {
+        self.is_queued = true;
         let before = self.announced.filter(|before| before.0 <= first && first <= before.1.next());
         let news = self.announced.is_none_or(|before| last > before.1);
         let from = before.map_or(first, |before| before.1.next());
@@ -151,39 +150,27 @@ impl Flow {
 
     /// Stops waiting for the stream's messages. Called when none is missing any more.
     pub(crate) fn end_wait(&mut self) {
-        (self.awaited, self.announced, self.backlog) = (None, None, None);
+        self.awaited = None;
+        self.announced = None;
+        self.is_queued = false;
     }
 
     /// Discards the estimate of which messages are in flight. Called when this node replaces its tree parent,
     /// since the estimate describes the old parent.
     pub(crate) fn reset(&mut self) {
-        (self.last_arrival, self.announced, self.backlog) = (Time::ZERO, None, None);
+        self.last_arrival = Time::ZERO;
+        self.announced = None;
+        self.is_queued = false;
     }
 
-    /// Returns how long this node's tree parent is expected to need to send the stream's next batch. Returns
-    /// `None` unless the parent is congested.
-    pub(crate) fn batch_time(&self, now: Time, most: Duration) -> Option<Duration> {
-        self.backlog.as_ref().and_then(|backlog| backlog.batch_time(now, most))
+    /// Returns since when this node has known of the message `sequence`, if it has been waiting for it.
+    pub(crate) fn awaited_since(&self, sequence: Sequence) -> Option<Time> {
+        self.awaited.filter(|(through, _)| sequence <= *through).map(|(_, since)| since)
     }
 
-    /// Returns the time at which the stream's repair timer should fire next. This is normally `time`. If the
-    /// tree parent is congested and a speed test of another neighbor is due sooner, the time of that test is
-    /// returned.
-    pub(crate) fn next_poll(&self, time: Time) -> Time {
-        self.backlog.as_ref().map_or(time, |backlog| backlog.try_at().min(time))
-    }
-
-    /// Marks this node's tree parent as congested if several messages are missing. That many messages are
-    /// more likely to be in the parent's send queue than to be lost. Returns `true` only if the parent was
-    /// not marked as congested before.
-    pub(crate) fn expect_backlog(&mut self, now: Time, missing: &[(Sequence, Sequence)]) -> bool {
-        let count = missing.iter().map(|(first, last)| last.get() - first.get() + 1).sum::<u64>();
-        let new = self.backlog.is_none() && count >= QUEUED_MESSAGES;
-        let since = self.awaited.filter(|_| new).map(|(_, since)| since);
-        if let Some(since) = since {
-            self.backlog = Some(Box::new(Backlog::new(since, now)));
-        }
-        since.is_some()
+    /// Returns whether so many messages are `missing` that they are more likely to be in a queue than to be lost.
+    pub(crate) fn suggests_queue(missing: &[(Sequence, Sequence)]) -> bool {
+        missing.iter().map(|(first, last)| last.get() - first.get() + 1).sum::<u64>() >= QUEUED_MESSAGES
     }
 
     /// Returns the time at which this node stops waiting for a missing message and pulls it, even if earlier
@@ -230,16 +217,16 @@ impl Flow {
         (last.get() - first.get()).saturating_mul(self.message_bytes) > BATCH_BYTES_MAX as u64
     }
 
-    pub(crate) const fn has_backlog(&self) -> bool {
-        self.backlog.is_some()
+    pub(crate) const fn last_arrival(&self) -> Time {
+        self.last_arrival
     }
 
-    pub(crate) fn backlog_mut(&mut self) -> Option<&mut Backlog> {
-        self.backlog.as_deref_mut()
+    pub(crate) const fn is_queued(&self) -> bool {
+        self.is_queued
     }
 
-    pub(crate) fn clear_backlog(&mut self) {
-        self.backlog = None;
+    pub(crate) const fn mark_queued(&mut self) {
+        self.is_queued = true;
     }
 }
 

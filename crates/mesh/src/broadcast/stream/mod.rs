@@ -3,7 +3,6 @@
 //! [`StreamTable`] delivers messages in order and reports gaps. Only its methods move a position, which keeps
 //! the count of held bytes and the cached fingerprint consistent.
 
-mod backlog;
 mod dating;
 mod delivery;
 mod expiry;
@@ -27,6 +26,7 @@ pub(crate) use self::delivery::{BatchArrival, Inserted};
 pub(crate) use self::expiry::{
     ENDED_STREAM_LIFETIME, ENDED_STREAM_LIFETIME_CROWDED, has_ended, is_active, is_verifiable,
 };
+pub(crate) use self::flow::Flow;
 pub(crate) use self::inbound::Inbound;
 pub(crate) use self::live::live_wait;
 pub(crate) use self::open_pulls::SERVE_TIMEOUT;

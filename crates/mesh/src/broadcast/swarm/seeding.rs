@@ -23,6 +23,9 @@ use crate::links::{Level, Link, Links, PerLink};
 use crate::output::Output;
 use crate::time::Time;
 
+/// Maximum number of channels without a free link that one pass over the queue skips, which bounds its work.
+const BLOCKED_MAX: usize = 64;
+
 /// This node's swarmed batches, from their signature until they should have reached all neighbors.
 #[derive(Debug, Default)]
 pub(crate) struct Seeding {
@@ -120,6 +123,8 @@ impl Seeding {
         if env.links.flooding().next().is_none() {
             return;
         }
+        // The channels whose links are full keep their turn, but do not hold up the others.
+        let mut blocked = Vec::new();
         while let Some(mut channel) = self.queue.pop_front() {
             while channel.len() > 1 && channel.pop_front_if(|oldest| oldest.is_expired(now)).is_some() {}
             let Some(mut queued) = channel.pop_front() else { continue };
@@ -144,8 +149,11 @@ impl Seeding {
                 self.send(env, now, link, Piece { batch, chunk: queued.chunks.next() });
             } else if furthest.is_some() {
                 channel.push_front(queued);
-                self.queue.push_front(channel);
-                return schedule_check(env.cx, now);
+                blocked.push(channel);
+                if is_uplink_free && blocked.len() < BLOCKED_MAX {
+                    continue;
+                }
+                break;
             } else {
                 // No neighbor may pace this node, so each pulls at its own rate.
                 for link in env.links.flooding().filter(|link| takes_offers(link, &batch)) {
@@ -161,6 +169,12 @@ impl Seeding {
             if !channel.is_empty() {
                 self.queue.push_back(channel);
             }
+        }
+        if !blocked.is_empty() {
+            for channel in blocked.into_iter().rev() {
+                self.queue.push_front(channel);
+            }
+            return schedule_check(env.cx, now);
         }
         // An idle uplink helps to finish large messages. Neighbors with a filter pass no chunk on before that.
         if !self.spreading.is_empty() && self.pipelines.values().all(Pipeline::is_empty) {

@@ -179,7 +179,14 @@ impl Plumtree {
 
     /// Records the neighbor that delivered the first copy of a message, as a candidate to become this node's
     /// parent in the message's tree.
-    pub(crate) fn note_first_copy(&mut self, env: &Env<'_>, from: LinkId, origin: NodeId, route: Route) {
+    pub(crate) fn note_first_copy(
+        &mut self,
+        env: &Env<'_>,
+        now: Time,
+        from: LinkId,
+        origin: NodeId,
+        route: Route,
+    ) {
         if !can_be_parent(env.links, from, origin, route) {
             return;
         }
@@ -189,6 +196,9 @@ impl Plumtree {
             state.parent = Some(from);
         } else if route == Route::OwnTree {
             state.faster = Some(from).filter(|from| state.parent.is_some_and(|parent| parent != *from));
+        }
+        if state.parent.is_none_or(|parent| parent == from) {
+            state.parent_pushed = now;
         }
     }
 
@@ -282,6 +292,14 @@ impl Plumtree {
     /// stay, and `false` if the parent has failed too often.
     pub(crate) fn tolerate_hole(&mut self, origin: NodeId, route: Route) -> bool {
         route.tree(origin).and_then(|tree| self.trees.get_mut(&tree)).is_some_and(TreeState::count_hole)
+    }
+
+    /// Returns when the parent in the tree of a publisher and route last delivered a new message.
+    pub(crate) fn parent_pushed(&self, origin: NodeId, route: Route) -> Time {
+        route
+            .tree(origin)
+            .and_then(|tree| self.trees.get(&tree))
+            .map_or(Time::ZERO, |state| state.parent_pushed)
     }
 
     /// Returns the neighbor that pushes the messages of a publisher and route to this node.

@@ -231,7 +231,7 @@ fn flood_probes(env: &mut Env<'_>, probes: &[TreeProbe], except: Option<LinkId>)
 /// this node.
 fn has_backlog(streams: &StreamTable, tree: Tree) -> bool {
     let Tree::Own(origin) = tree else { return false };
-    streams.of_origin(origin).any(|(_, inbound)| inbound.flow().has_backlog())
+    streams.of_origin(origin).any(|(_, inbound)| inbound.flow().is_queued())
 }
 
 pub(super) fn is_gone(env: &Env<'_>, node: NodeId) -> bool {

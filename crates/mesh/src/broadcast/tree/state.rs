@@ -95,6 +95,8 @@ pub(crate) struct TreeState {
     limb: u32,
     /// The neighbor that pushes the root's messages to this node.
     pub(super) parent: Option<LinkId>,
+    /// When the parent last delivered a new message.
+    pub(super) parent_pushed: Time,
     /// The neighbors to which this node pushes the root's messages.
     pub(super) children: Vec<LinkId>,
     /// The neighbors that asked this node to stop pushing the tree's messages (a prune) before any probe from
@@ -139,6 +141,7 @@ impl TreeState {
             declined: Vec::new(),
             paths: Vec::new(),
             faster: None,
+            parent_pushed: Time::ZERO,
             last_pruned: None,
             heard: now,
             due: None,
