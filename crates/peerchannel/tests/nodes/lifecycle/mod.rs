@@ -67,6 +67,13 @@ mod full {
 
     #[test]
     #[ignore = "large"]
+    fn stored_messages_survive_congested_lines() {
+        super::Runs::new("full::stored_messages_survive_congested_lines", super::durable::run_congested)
+            .check(0..2);
+    }
+
+    #[test]
+    #[ignore = "large"]
     fn sealed_channels_keep_every_guarantee() {
         super::Runs::new("full::sealed_channels_keep_every_guarantee", super::durable::run_sealed)
             .check(1..2);

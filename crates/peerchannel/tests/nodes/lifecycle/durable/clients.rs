@@ -1,7 +1,7 @@
 //! The publishers and subscribers in the randomized test of durable channels.
 
 use peerchannel::channel::Publish;
-use peerchannel::{History, Mesh, Role, SimulatedDisk, StoreOptions};
+use peerchannel::{History, Mesh, Published, Role, SimulatedDisk, StoreOptions};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::oracle::{NUMBER_HEADER, Reader};
@@ -57,13 +57,40 @@ pub(super) async fn burst(site: &Site, channels: u16) {
         let payload = site.oracle.unique();
         pending.push((entry(&mesh, &format!("log/burst/{channel}"), &payload, 0).await.unwrap(), payload));
     }
+    await_stored(site, pending).await;
+    mesh.leave().await;
+}
+
+/// On limited lines, runs successive publishers that each write 400 kB at once, to one channel or to twenty, and then
+/// crash or leave.
+pub(super) async fn bulk_writers(site: &Site) {
+    while site.lines.is_some() && site.pause(20_000).await {
+        let mesh = site.join(3).role(Role::Transient).await.unwrap();
+        site.pause(2000).await;
+        let channels = [1, 20][usize::from(site.below(2))];
+        let mut pending = Vec::new();
+        for index in 0..80 {
+            let payload = site.oracle.unique();
+            let channel = format!("log/bulk/{}", index % channels);
+            pending.push((entry(&mesh, &channel, &payload, 5000).await.unwrap(), payload));
+        }
+        await_stored(site, pending).await;
+        if site.below(2) == 0 {
+            site.world.kill(mesh);
+        } else {
+            mesh.leave().await;
+        }
+    }
+}
+
+/// Tells the oracle which messages two archives have stored within ten seconds.
+async fn await_stored(site: &Site, pending: Vec<(Published, String)>) {
     let deadline = Instant::now() + ms(10_000);
     for (published, payload) in pending {
         if published.stored_within(2, deadline.saturating_duration_since(Instant::now())).await.is_ok() {
             site.oracle.stored(payload);
         }
     }
-    mesh.leave().await;
 }
 
 /// Runs a series of short-lived readers, each of which resumes from the previous reader's cursor. Returns the
@@ -136,7 +163,8 @@ pub(super) async fn outbox_runs(site: &Site) -> SimulatedDisk {
     first.leave().await;
     while site.pause(10_000).await {
         let (mesh, payload) = (with_outbox(site, &disk).await, site.oracle.unique());
-        entry(&mesh, "log/outbox", &payload, 0).await.unwrap();
+        let padding = if site.lines.is_some() { 70_000 } else { 0 };
+        entry(&mesh, "log/outbox", &payload, padding).await.unwrap();
         site.oracle.queued(payload);
         if site.below(3) == 0 {
             site.pause(500).await;

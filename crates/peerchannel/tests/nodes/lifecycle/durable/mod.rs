@@ -57,6 +57,8 @@ struct Site {
     processes: AtomicU16,
     /// Each machine's clock offset in seconds, relative to the slowest possible clock.
     clocks: Arc<[AtomicU64; MACHINES as usize]>,
+    /// The bits per second of each process on a machine, in a run that congests them.
+    lines: Option<[u64; MACHINES as usize]>,
     readers_share_nodes: bool,
     damages_store: bool,
     clocks_differ: bool,
@@ -68,12 +70,19 @@ struct Site {
 }
 
 pub(crate) async fn run(seed: u64) -> Verdict {
-    Box::pin(run_with(seed, None)).await
+    Box::pin(run_with(seed, Site::new(seed, None))).await
+}
+
+/// Runs the scenario on unequal lines of 2 to 16 Mbit/s, with bursts that congest them.
+pub(crate) async fn run_congested(seed: u64) -> Verdict {
+    let site = Site::new(seed, None);
+    let lines = Some(std::array::from_fn(|_| 2_000_000 << site.below(4)));
+    Box::pin(run_with(seed, Site { lines, ..site })).await
 }
 
 /// Runs the scenario in a mesh with rights, in which every channel is sealed.
 pub(crate) async fn run_sealed(seed: u64) -> Verdict {
-    Box::pin(run_with(seed, Some(Members::new()))).await
+    Box::pin(run_with(seed, Site::new(seed, Some(Members::new())))).await
 }
 
 /// Runs only the consumer group, whose workers are killed. Partitions and outages excuse most of what its oracle
@@ -97,8 +106,7 @@ pub(crate) async fn run_group(seed: u64) -> Verdict {
     }
 }
 
-async fn run_with(seed: u64, members: Option<Members>) -> Verdict {
-    let mut site = Site::new(seed, members);
+async fn run_with(seed: u64, mut site: Site) -> Verdict {
     if let Some(members) = &site.members {
         members.enroll(&site).await;
         site.end = Instant::now() + FAULTS_FOR;
@@ -122,6 +130,7 @@ async fn run_with(seed: u64, members: Option<Members>) -> Verdict {
         clients::cursor_runs(&site),
         clients::latecomer(&site),
         clients::burst(&site, burst),
+        clients::bulk_writers(&site),
         clients::steady_writer(&site),
         clients::one_shot_writers(&site),
         values::identity_runs(&site),
@@ -179,6 +188,7 @@ impl Site {
             rng: Mutex::new(rng),
             processes: AtomicU16::new(0),
             clocks: Arc::new(std::array::from_fn(|_| AtomicU64::new(SKEW_MAX_S))),
+            lines: None,
             readers_share_nodes: !seed.is_multiple_of(3),
             damages_store: seed % 5 == 2,
             clocks_differ: seed % 2 == 1,
@@ -205,7 +215,12 @@ impl Site {
             let ahead = clocks[usize::from(machine)].load(Ordering::Relaxed);
             now() + Duration::from_secs(ahead) - Duration::from_secs(SKEW_MAX_S)
         };
-        self.world.join_without_credential(process * MACHINES + machine).wall_clock(clock)
+        let host = process * MACHINES + machine;
+        if let Some(lines) = self.lines {
+            let rate = lines[usize::from(machine)];
+            self.world.network.set_line(address(host), rate, rate);
+        }
+        self.world.join_without_credential(host).wall_clock(clock)
     }
 
     fn partition(&self, machines: &[u16]) {
