@@ -35,6 +35,8 @@ const ROWS: &[&str] = &[
     "members=7,bytes=200000",
     "members=7,bytes=1000000",
     "members=7,publishers=3",
+    "members=7,channels=100,bytes=2000",
+    "members=17,channels=100,bytes=2000",
     "members=7,rtt=80,loss=1",
     "members=7,mbit=50,up=10",
     "members=7,last_up=1",
@@ -61,6 +63,8 @@ struct Row {
     /// The rate at which each publisher offers them. By default, as fast as they are accepted.
     offer: Option<u32>,
     publishers: u8,
+    /// The number of channels to which those messages go in turn.
+    channels: u16,
     /// The size in MB of a file that the first member offers, instead of publishing in the busy channel.
     file: Option<u32>,
     /// The interval between chat messages, in ms.
@@ -80,6 +84,7 @@ impl Row {
             bytes: 8000,
             offer: None,
             publishers: 1,
+            channels: 1,
             file: None,
             chat: 50,
             rtt: 2,
@@ -95,6 +100,7 @@ impl Row {
                 "bytes" => row.bytes = value.parse()?,
                 "offer" => row.offer = Some(value.parse()?),
                 "publishers" => row.publishers = value.parse()?,
+                "channels" => row.channels = value.parse()?,
                 "file" => row.file = Some(value.parse()?),
                 "chat" => row.chat = value.parse()?,
                 "rtt" => row.rtt = value.parse()?,
@@ -102,9 +108,9 @@ impl Row {
                 _ => return Err(format!("{name:?} is not a field of {row:?}").into()),
             }
         }
-        if row.publishers >= row.members || row.offer == Some(0) || row.chat == 0 {
+        if row.publishers >= row.members || row.offer == Some(0) || row.chat == 0 || row.channels == 0 {
             return Err(format!(
-                "{text}: needs more members than publishers, and `offer` and `chat` above 0"
+                "{text}: needs more members than publishers, and `offer`, `chat` and `channels` above 0"
             )
             .into());
         }
@@ -137,18 +143,19 @@ async fn run(row: Row) -> Result<String, Box<dyn Error>> {
         delays.spawn(read_delays(mesh.channel("chat").subscribe(), began, chat_interval));
     }
     let mut publishers = JoinSet::new();
-    publishers.spawn(publish(members[0].channel("chat"), 64, chat_interval, end));
+    publishers.spawn(publish(vec![members[0].channel("chat")], 64, chat_interval, end));
     let mut rates = JoinSet::new();
     if let Some(megabytes) = row.file {
         rates.spawn(FileTransfer::start(&members, megabytes).await?.rate());
     } else {
         let (publishing, reading) = members.split_at(row.publishers.into());
         for mesh in reading {
-            rates.spawn(read_rate(mesh.channel("busy").subscribe(), began + WARM_UP));
+            rates.spawn(read_rate(mesh.subscribe_matching("busy/+")?, began + WARM_UP));
         }
         let interval = Duration::from_micros(row.offer.map_or(0, |mbit| u64::from(row.bytes * 8 / mbit)));
         for mesh in publishing {
-            publishers.spawn(publish(mesh.channel("busy"), row.bytes as usize, interval, end + DRAIN));
+            let channels = (0..row.channels).map(|number| mesh.channel(format!("busy/{number}"))).collect();
+            publishers.spawn(publish(channels, row.bytes as usize, interval, end + DRAIN));
         }
     }
     sleep(WARM_UP).await;
@@ -195,13 +202,15 @@ async fn join(row: Row) -> Result<Vec<Mesh>, Box<dyn Error>> {
     Ok(members)
 }
 
-/// Publishes a message of `bytes` bytes every `interval`, or as soon after that as it is accepted.
-async fn publish(channel: Channel, bytes: usize, interval: Duration, end: Instant) {
+/// Publishes a message of `bytes` bytes every `interval`, or as soon after that as it is accepted, to `channels` in turn.
+async fn publish(channels: Vec<Channel>, bytes: usize, interval: Duration, end: Instant) {
     let payload = Bytes::from(vec![7; bytes]);
     let mut due = Instant::now();
-    while due < end
-        && timeout_at(end + DRAIN, channel.publish(payload.clone())).await.is_ok_and(|sent| sent.is_ok())
-    {
+    for channel in channels.iter().cycle() {
+        if due >= end || !matches!(timeout_at(end + DRAIN, channel.publish(payload.clone())).await, Ok(Ok(_)))
+        {
+            return;
+        }
         due += interval;
         if !interval.is_zero() {
             sleep_until(due).await;
