@@ -24,9 +24,11 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
 
 /// Parses the time limit of a shell command. Zero is an error, because it would kill every command.
 pub(super) fn parse_time_limit(text: &str) -> Result<Duration, String> {
-    match parse_duration(text)? {
-        Duration::ZERO => Err(format!("expected a time above 0s, up to {}", duration_text(TIME_MAX))),
-        limit => Ok(limit),
+    let out_of_range = || format!("expected a time above 0s, up to {}", duration_text(TIME_MAX));
+    match options::parse_duration(text) {
+        Ok(limit) if !limit.is_zero() && limit <= TIME_MAX => Ok(limit),
+        Ok(_) | Err(ParseQuantityError::TooLarge) => Err(out_of_range()),
+        Err(error) => Err(error.to_string()),
     }
 }
 
