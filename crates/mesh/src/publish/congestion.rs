@@ -13,7 +13,7 @@
 //! ```
 //! See docs/protocol.md section 4.17.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ const BATCH_MIN: usize = 16 << 10;
 /// ones stay on their trees.
 const QUIET_MAX: u64 = 2 * BATCH_MIN as u64;
 
-/// Bytes per second below which a channel is always quiet, because its offers would cost as much as its messages.
+/// Bytes that a channel must have sent within a second, or have waiting, to be busy. Below that, its offers would cost as much as its messages.
 const SPARSE_MAX: u64 = 1 << 10;
 
 /// Number of batches per second into which a swarmed channel is cut, so that their size follows the line's rate
@@ -77,8 +77,8 @@ pub(super) struct Congestion {
     /// The bytes that quiet channels have sent in the last second.
     quiet: MovingSum,
     swarmed_until: Time,
-    /// The channels that wait for room in the window.
-    waiting: BTreeSet<ChannelName>,
+    /// The channels that wait for room in the window, in the order of their turns.
+    waiting: VecDeque<ChannelName>,
 }
 
 /// The load of one channel.
@@ -89,6 +89,8 @@ pub(super) struct ChannelRate {
     last_batch: Time,
     /// The last message of the last swarmed batch.
     last_swarmed: Sequence,
+    /// Whether it is in [`Congestion::waiting`].
+    is_waiting: bool,
 }
 
 /// A batch that is being sent.
@@ -129,7 +131,7 @@ impl Default for Congestion {
             in_flight: 0,
             quiet: MovingSum::default(),
             swarmed_until: Time::ZERO,
-            waiting: BTreeSet::new(),
+            waiting: VecDeque::new(),
         }
     }
 }
@@ -193,8 +195,8 @@ impl Congestion {
         }
     }
 
-    /// Records the messages that all neighbors have in some channels. Returns the channels that have waited for that.
-    fn note_acked(&mut self, now: Time, acked: &BTreeMap<&ChannelName, Sequence>) -> BTreeSet<ChannelName> {
+    /// Records the messages that all neighbors have in some channels. Returns whether that frees the window.
+    fn note_acked(&mut self, now: Time, acked: &BTreeMap<&ChannelName, Sequence>) -> bool {
         let before = self.in_flight;
         self.unacked.retain(|Unacked { batch, window_used }| {
             if acked.get(&batch.channel).is_none_or(|through| *through < batch.last) {
@@ -206,13 +208,14 @@ impl Congestion {
             }
             false
         });
-        if self.in_flight < before { std::mem::take(&mut self.waiting) } else { BTreeSet::new() }
+        self.in_flight < before
     }
 }
 
 impl Publisher {
     /// Decides how a channel's next batch is sent.
     pub(super) fn next_sending(&mut self, env: &Env<'_>, now: Time, channel: &ChannelName) -> Sending {
+        self.drop_orphaned_batches(env, now);
         let publishing = &mut self.publishing;
         let outgoing = publishing.channels.get_mut(channel);
         let Some(outgoing) = outgoing.filter(|outgoing| outgoing.next_size().is_some() && is_controlled(env))
@@ -236,7 +239,9 @@ impl Publisher {
         let sending = congestion.decide(now, &outgoing.rate, backlog);
         if let Sending::WaitUntil(_) = sending {
             if now >= congestion.swarmed_until {
-                congestion.waiting.insert(channel.clone());
+                if !std::mem::replace(&mut outgoing.rate.is_waiting, true) {
+                    congestion.waiting.push_back(channel.clone());
+                }
             } else if env.cx.leaving != Leaving::No {
                 // No further message will fill the batch, and a node without neighbors leaves at once.
                 return Sending::Swarm(BATCH_BYTES_MAX);
@@ -294,17 +299,40 @@ impl Publisher {
         if self.publishing.congestion.unacked.is_empty() {
             return;
         }
-        let acked_by_all = |channel| {
-            let acked = env.links.flooding().filter_map(|link| owed_ack(env, link, channel)).min();
-            (
-                channel,
-                acked.or_else(|| self.publishing.position(channel, |own| own.flooded)).unwrap_or_default(),
-            )
-        };
-        let acked = channels.map(acked_by_all).collect();
-        for channel in self.publishing.congestion.note_acked(now, &acked) {
-            self.sign_next(env, now, &channel);
+        let acked = channels.map(|channel| (channel, self.acked_by_all(env, channel))).collect();
+        if !self.publishing.congestion.note_acked(now, &acked) {
+            return;
         }
+        while let Some(channel) = self.publishing.congestion.waiting.pop_front() {
+            if let Some(outgoing) = self.publishing.channels.get_mut(&channel) {
+                outgoing.rate.is_waiting = false;
+            }
+            self.sign_next(env, now, &channel);
+            if self.publishing.channels.get(&channel).is_some_and(|outgoing| outgoing.rate.is_waiting) {
+                return;
+            }
+        }
+    }
+
+    /// Stops tracking the oldest batches while they are late only because the neighbor that lacked them is gone.
+    fn drop_orphaned_batches(&mut self, env: &Env<'_>, now: Time) {
+        while let Some(Unacked { batch, .. }) = self.publishing.congestion.unacked.front()
+            && batch.late_at <= now
+            && batch.last <= self.acked_by_all(env, &batch.channel)
+        {
+            self.publishing.congestion.in_flight -= batch.bytes;
+            self.publishing.congestion.unacked.pop_front();
+        }
+    }
+
+    /// Returns the last message of a channel that all neighbors have acknowledged.
+    fn acked_by_all(&self, env: &Env<'_>, channel: &ChannelName) -> Sequence {
+        let flooded = self.publishing.position(channel, |own| own.flooded).unwrap_or_default();
+        // Acknowledgements of a released channel are not recorded.
+        if !self.publishing.channels.contains_key(channel) {
+            return flooded;
+        }
+        env.links.flooding().filter_map(|link| owed_ack(env, link, channel)).min().unwrap_or(flooded)
     }
 }
 

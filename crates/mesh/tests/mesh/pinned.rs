@@ -24,7 +24,7 @@ const STEPS: usize = 400;
 /// The pinned runs, each as (seed, number of nodes, expected transcript hash).
 const PINNED: [(u64, usize, u64); 4] = [
     (1, 5, 0xf443675017113ca7),
-    (2, 14, 0x4a272ef3d68a490b),
+    (2, 14, 0x804e7b53caa423de),
     (3, 20, 0x42994b05298200ed),
     (4, 32, 0xd922dac8324ff8e1),
 ];

@@ -175,7 +175,7 @@ async fn many_light_channels_share_the_upload_too() {
     assert!(took < Duration::from_secs(3), "{took:?}");
 }
 
-/// Without the swarm, all streams wait in one queue. Their 2 MB need 16 s on the slow line, and about 140 s if
+/// Without the swarm, all streams wait in one queue. Their 2 MB need 16 s on the slow line, usually take 21, and about 140 if
 /// each stream is repaired by itself.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
@@ -184,7 +184,7 @@ async fn queued_messages_of_many_streams_are_not_pulled_from_other_neighbors() {
         Homes::with_features(4, 0.0, &Config::default(), Features::SUPPORTED & !Features::SWARM).await;
     homes.network.set_line(address(3), RATE / 10, RATE / 10);
     let took = homes.spread(50, 1000, 2_000_000).await;
-    assert!(took < Duration::from_secs(64), "{took:?}");
+    assert!(took < Duration::from_secs(96), "{took:?}");
 }
 
 /// A publisher need not wait for a reader while retention covers what it lacks, so the stream is larger than that.

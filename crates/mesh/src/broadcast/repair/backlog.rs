@@ -43,9 +43,13 @@ impl Backlog {
         Self { since, bytes: 0, progress: since, try_at, pause: PULL_TIMEOUT_MIN, trial: None }
     }
 
-    /// Records a batch with new messages.
-    pub(super) fn note_batch(&mut self, now: Time, bytes: usize) {
-        self.bytes += bytes;
+    /// Records a batch with new messages that is not late.
+    pub(super) const fn note_batch(&mut self, bytes: usize) {
+        self.bytes = self.bytes.saturating_add(bytes);
+    }
+
+    pub(super) fn note_late_batch(&mut self, now: Time, bytes: usize) {
+        self.note_batch(bytes);
         self.progress = now;
         let period = now.since(self.since);
         if period > SERVE_TIMEOUT {
@@ -61,9 +65,11 @@ impl Backlog {
         if self.is_stalled() {
             return self.since + REPAIR_MAX;
         }
-        let micros =
-            self.progress.since(self.since).as_micros() * BATCH_BYTES_MAX as u128 / self.bytes as u128;
-        let batch_time = Duration::from_micros(u64::try_from(micros).unwrap_or(u64::MAX)).min(REPAIR_MAX);
+        let period = self.progress.since(self.since);
+        let micros = period.as_micros() * BATCH_BYTES_MAX as u128 / self.bytes as u128;
+        // A few small messages tell nothing about the rate.
+        let longest = if self.bytes < BATCH_BYTES_MAX / 4 { PULL_TIMEOUT_MIN } else { REPAIR_MAX };
+        let batch_time = Duration::from_micros(u64::try_from(micros).unwrap_or(u64::MAX)).min(longest);
         self.progress + (batch_time * 4).max(PULL_TIMEOUT_MIN * 2)
     }
 
@@ -133,9 +139,18 @@ mod tests {
         assert_eq!(Backlog::new(at(0), at(250)).busy_until(), at(1000));
         for (batches, after, until) in [(1, 600, 3000), (4, 2000, 4000), (1, 3000, 7000), (100, 1000, 1500)] {
             let mut backlog = Backlog::new(at(0), at(250));
-            backlog.note_batch(at(after), batches * BATCH_BYTES_MAX);
+            backlog.note_late_batch(at(after), batches * BATCH_BYTES_MAX);
             assert_eq!(backlog.busy_until(), at(until), "{batches} batches after {after} ms");
         }
+    }
+
+    #[test]
+    fn small_or_punctual_messages_do_not_keep_a_link_busy() {
+        let mut backlog = Backlog::new(at(0), at(250));
+        backlog.note_late_batch(at(400), 100);
+        assert_eq!(backlog.busy_until(), at(1400));
+        backlog.note_batch(BATCH_BYTES_MAX * 100);
+        assert_eq!(backlog.busy_until(), at(900));
     }
 
     #[test]
@@ -168,7 +183,7 @@ mod tests {
         backlog.begin_trial(at(250), LinkId(1), &stream);
         assert!(backlog.take_trial_turn(at(500)), "the parent has stalled");
         backlog.begin_trial(at(500), LinkId(2), &stream);
-        backlog.note_batch(at(550), 1000);
+        backlog.note_late_batch(at(550), 1000);
         let due = (6..200).map(|n| n * 100).find(|ms| backlog.take_trial_turn(at(*ms)));
         assert!(due.is_some_and(|ms| at(ms) >= at(500) + SERVE_TIMEOUT), "{due:?}");
     }

@@ -164,9 +164,13 @@ impl LossRecovery {
             });
         let serves = repair.asked().is_some() && !repair.has_refusals() && !is_silent;
         let arriving_until = is_last.then(|| inbound.heard() + late * 2);
-        let answer_due = arriving_until.max(busy_until).map(|due| due.min(repair.asked_at() + SERVE_TIMEOUT));
+        // A neighbor that has only sent later messages may lack these too, and is silent then.
+        let patience = if is_last || repair.is_being_answered() { SERVE_TIMEOUT } else { REPAIR_MAX };
+        let answer_due = arriving_until.max(busy_until).map(|due| due.min(repair.asked_at() + patience));
+        // A backlog can end at any time, with its link or by a trial.
+        let next_poll = |due: Time| if busy_until.is_some() { due.min(now + PULL_TIMEOUT_MIN) } else { due };
         if let Some(due) = answer_due.filter(|due| serves && now < *due) {
-            env.cx.timers.set(Timer::Repair(stream.clone()), self.trial_or(now, parent, due));
+            env.cx.timers.set(Timer::Repair(stream.clone()), next_poll(due));
             return None;
         }
         let is_new = repair.asked().is_none() && !repair.has_refusals();
@@ -182,7 +186,7 @@ impl LossRecovery {
             }
             inbound.flow().exclude_in_flight(&mut holes, through, busy_until.is_some());
             if holes.is_empty() {
-                env.cx.timers.set(Timer::Repair(stream.clone()), self.trial_or(now, parent, arriving_until));
+                env.cx.timers.set(Timer::Repair(stream.clone()), next_poll(arriving_until));
                 return None;
             }
         }
@@ -306,24 +310,21 @@ impl LossRecovery {
         let (rtt, window) = (link.rtt, &mut self.peers.of_mut(link).pulls);
         window.note_pull(now, stream);
         let catching_up = window.is_catching_up();
-        let parent = supplier(env, parts, stream);
+        let parent = supplier(env, parts, stream).and_then(|id| env.links.get(id));
         let Some(inbound) = parts.streams.get_mut(stream) else { return };
         let is_hole =
             plan.is_arriving && inbound.first_gap_end().is_some_and(|end| end < inbound.known_through());
         let route = inbound.route();
         let Some(missing) = inbound.repair().map(Repair::missing) else { return };
-        // A parent that delivers other streams, or late messages, has a queue. Only a trial replaces it.
-        let pushed = parts.tree.parent_pushed(stream.origin, route);
-        let has_queue = (pushed > inbound.flow().last_arrival() && now.since(pushed) < PULL_TIMEOUT_MIN)
-            || self.backlog(now, parent).is_some();
+        let has_queue =
+            parent.is_some_and(|parent| self.keeps_parent(parts.tree, now, parent, stream, inbound));
         let by_tree = !catching_up && !has_queue && !inbound.flow().is_swarmed(missing);
         send_pull(env.cx, now, link, stream, inbound, plan.holes);
         // A parent that pushes the messages after a hole is working, and had the hole itself.
         if by_tree && !(is_hole && parts.tree.tolerate_hole(stream.origin, route)) {
             parts.tree.graft_to_source(env, now, neighbor, stream.origin, route);
         }
-        let answer_by = now + PULL_TIMEOUT_MIN.max(rtt * 4);
-        env.cx.timers.set(Timer::Repair(stream.clone()), self.trial_or(now, parent, answer_by));
+        env.cx.timers.set(Timer::Repair(stream.clone()), now + PULL_TIMEOUT_MIN.max(rtt * 4));
     }
 
     /// Handles a stream whose missing messages no neighbor can be asked for, because all neighbors that had

@@ -11,7 +11,8 @@ use peerchannel_wire::{ControlFrame, Flood, Sequence, StreamId, StreamRange};
 use super::backlog::Backlog;
 use super::{LossRecovery, RecoveryParts};
 use crate::broadcast::env::Env;
-use crate::broadcast::stream::{PULL_TIMEOUT_MIN, StreamTable};
+use crate::broadcast::stream::{Inbound, PULL_TIMEOUT_MIN, SERVE_TIMEOUT, StreamTable};
+use crate::broadcast::tree::Plumtree;
 use crate::context::{Context, Timer};
 use crate::input::LinkId;
 use crate::links::Link;
@@ -32,7 +33,8 @@ impl LossRecovery {
 
     /// Returns `time`, or that of the next trial against `parent` if it is earlier.
     pub(super) fn trial_or(&self, now: Time, parent: Option<LinkId>, time: Time) -> Time {
-        self.backlog(now, parent).map_or(time, |backlog| backlog.try_at().min(time))
+        let next_trial = self.backlog(now, parent).map(Backlog::try_at).filter(|try_at| now < *try_at);
+        next_trial.map_or(time, |try_at| try_at.min(time))
     }
 
     /// Handles an announcement from a congested parent by pulling the announced messages at once. The parent
@@ -68,6 +70,26 @@ impl LossRecovery {
         env.cx.send_control(from, ControlFrame::Pull(vec![news]));
     }
 
+    /// Returns whether a parent stays although messages of `stream` are being pulled elsewhere, because it seems to have
+    /// them in its queue.
+    pub(super) fn keeps_parent(
+        &self,
+        tree: &Plumtree,
+        now: Time,
+        parent: &Link,
+        stream: &StreamId,
+        inbound: &mut Inbound,
+    ) -> bool {
+        let pushed = tree.parent_pushed(stream.origin, inbound.route());
+        // Any other parent may have lost its own just after this stream's last message.
+        let is_supplied = parent.peer == stream.origin || pushed > inbound.flow().last_arrival();
+        let is_pushing = is_supplied && now.since(pushed) < PULL_TIMEOUT_MIN;
+        if !is_pushing && self.backlog(now, Some(parent.id)).is_none() {
+            return false;
+        }
+        now.since(inbound.flow_mut().note_bypassed(now, parent.id)) < SERVE_TIMEOUT
+    }
+
     /// Starts a trial if one is due: pulls one message from another neighbor, to compare its speed with the parent's.
     pub(super) fn start_trial(
         &mut self,
@@ -85,8 +107,7 @@ impl LossRecovery {
         let Some(backlog) = &mut self.peers.of_mut(link).backlog else { return };
         let missing = inbound.contiguous().next();
         // Swarmed batches do not come from the parent, so its pace is irrelevant.
-        if backlog.busy_until() <= now || !backlog.take_trial_turn(now) || inbound.flow().is_swarmed(missing)
-        {
+        if backlog.busy_until() <= now || now < backlog.try_at() || inbound.flow().is_swarmed(missing) {
             return;
         }
         let tried = backlog.trial_link();
@@ -99,7 +120,9 @@ impl LossRecovery {
             others.filter(|link| link.carries_floods() && env.policy.scores().of(link).unanswered.is_none());
         // Rotate through the candidates.
         let next = able.map(|link| link.id).min_by_key(|id| (tried > Some(*id), *id));
-        if let (Some(next), Some(request)) = (next, StreamRange::new(stream.clone(), missing, missing)) {
+        if let (Some(next), Some(request)) = (next, StreamRange::new(stream.clone(), missing, missing))
+            && backlog.take_trial_turn(now)
+        {
             backlog.begin_trial(now, next, stream);
             env.cx.send_control(next, ControlFrame::Pull(vec![request]));
         }
@@ -134,9 +157,13 @@ impl LossRecovery {
         }
         let awaited_since = inbound.flow().awaited_since(flood.batch.first());
         let is_late = awaited_since.is_some_and(|since| now.since(since) >= PULL_TIMEOUT_MIN);
-        if is_late || self.backlog(now, Some(from)).is_some() {
+        if is_late {
             let overdue_at = inbound.flow().due(env.cx.health.factor(now)).unwrap_or(now);
-            self.assume_backlog(now, link, Backlog::new(now, overdue_at)).note_batch(now, bytes);
+            self.assume_backlog(now, link, Backlog::new(now, overdue_at)).note_late_batch(now, bytes);
+        } else if let Some(backlog) = &mut self.peers.of_mut(link).backlog
+            && now < backlog.busy_until()
+        {
+            backlog.note_batch(bytes);
         }
     }
 

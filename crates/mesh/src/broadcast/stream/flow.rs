@@ -7,6 +7,7 @@ use peerchannel_wire::limits::{BATCH_BYTES_MAX, SEQUENCE_MAX};
 use peerchannel_wire::{Batch, Sequence};
 
 use super::live::{LiveFeed, live_wait};
+use crate::input::LinkId;
 use crate::time::Time;
 
 /// Size threshold in bytes for deciding whether to pull the newest missing messages of an active stream.
@@ -40,6 +41,8 @@ pub(crate) struct Flow {
     announced: Option<(Sequence, Sequence)>,
     /// Whether the missing messages have been found to wait in the parent's queue.
     is_queued: bool,
+    /// The parent that has sent nothing of this stream since its messages were first pulled elsewhere, and that time.
+    bypassed: Option<(LinkId, Time)>,
     /// The message that this node is waiting to receive, and when the wait began. At the start of a wait,
     /// this node chooses the newest message that it knows to exist.
     awaited: Option<(Sequence, Time)>,
@@ -96,6 +99,7 @@ impl Flow {
 
     /// Records that an authentic swarmed batch or manifest has arrived, which ends with the message `last`.
     pub(crate) fn note_swarmed(&mut self, last: Sequence) {
+        self.is_queued = false;
         if last > self.newest {
             self.newest = last;
             self.swarmed = Sequence::new(SEQUENCE_MAX).unwrap_or_default();
@@ -215,6 +219,17 @@ impl Flow {
     /// Returns whether the messages `first..=last` probably exceed one full batch.
     pub(crate) fn is_long(&self, first: Sequence, last: Sequence) -> bool {
         (last.get() - first.get()).saturating_mul(self.message_bytes) > BATCH_BYTES_MAX as u64
+    }
+
+    /// Records a pull of messages that `parent` was to push. Returns since when it has sent nothing despite such pulls.
+    pub(crate) fn note_bypassed(&mut self, now: Time, parent: LinkId) -> Time {
+        self.bypassed.take_if(|(link, _)| *link != parent);
+        self.bypassed.get_or_insert((parent, now)).1
+    }
+
+    /// Records that a neighbor has sent a batch, even a duplicate.
+    pub(super) fn note_copy(&mut self, from: LinkId) {
+        self.bypassed.take_if(|(link, _)| *link == from);
     }
 
     pub(crate) const fn last_arrival(&self) -> Time {

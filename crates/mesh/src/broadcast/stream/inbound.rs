@@ -194,6 +194,7 @@ impl Inbound {
     pub(crate) fn record_copy(&mut self, now: Time, from: LinkId, last: Sequence, route: Route) {
         self.note_source(from, last);
         (self.route, self.heard) = (route, now);
+        self.flow.note_copy(from);
         if let Some(repair) = &mut self.repair {
             repair.open_pulls_mut().note_copy(now, from, last);
         }

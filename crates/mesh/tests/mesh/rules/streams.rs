@@ -504,6 +504,34 @@ fn node_pulls_from_a_faster_neighbor_if_its_parent_forwards_too_slowly() {
     assert!(pulled_through(&stage, 2, 99));
 }
 
+/// A parent that pushes one channel probably has the other in its queue, but not forever.
+#[test]
+fn parent_is_replaced_only_if_it_keeps_omitting_a_channel() {
+    let mut stage = child_node();
+    let omitted = |stage: &Stage, sequence| {
+        let DataFrame::Flood(mut flood) = stage.flood(sequence, 1) else { unreachable!() };
+        flood.stream.channel = ChannelName::new("omitted").unwrap();
+        Flood { route: Route::OwnTree, ..flood }
+    };
+    let is_replaced =
+        |stage: &Stage| !stage.sent(2, |frame| matches!(frame, ControlFrame::Graft(_))).is_empty();
+    let (parent, other) = (stage.link(1), stage.link(2));
+    stage.input(Input::Data { link: parent, frame: DataFrame::Flood(omitted(&stage, 1)) });
+    for second in 0..8 {
+        let flood = omitted(&stage, second + 2);
+        let range = StreamRange::new(flood.stream.clone(), flood.batch.first(), flood.batch.last());
+        for tenth in 1..=10 {
+            push(&mut stage, second * 10 + tenth, 100);
+            if tenth == 9 {
+                stage.control(other, ControlFrame::Announce(vec![range.clone().unwrap()]));
+            }
+            stage.run_for(SECOND / 10);
+        }
+        stage.input(Input::Data { link: other, frame: DataFrame::Flood(flood) });
+        assert_eq!(is_replaced(&stage), second >= 5, "after {second} s");
+    }
+}
+
 /// A source that answers a pull with old messages is replaced before the repair times out.
 #[test]
 fn pull_fails_over_if_source_sends_only_duplicates() {
