@@ -116,7 +116,7 @@ impl Node {
             BroadcastEvent::Acknowledged { link, positions } => {
                 self.publish.on_ack(&mut publish_env!(self), now, link, &positions);
             }
-            BroadcastEvent::Seeded(channel) => self.publish.sign_next(&mut publish_env!(self), now, &channel),
+            BroadcastEvent::Seeded(channel) => self.publish.on_seeded(&mut publish_env!(self), now, &channel),
             BroadcastEvent::DigestSent(link) => self.links.measure(&mut self.cx, now, link),
             BroadcastEvent::BaselineWanted => {
                 self.overlay.set_awaits_baseline(self.broadcast.awaits_baseline());

@@ -222,7 +222,7 @@ impl Publishing {
     /// along the same route.
     ///
     /// The bytes of a channel whose roll call is still open are not transferred, because a slow consumer of
-    /// that channel may be delaying the call.
+    /// that channel may be delaying the call. Nor are those of a swarmed one, which later batches overtake.
     pub(super) fn note_flooded(&mut self, channel: &ChannelName, last: Sequence, bytes: u64) {
         let priority = self.priority(channel);
         // No window waits for a live feed's calls, so they must not cover other channels.
@@ -231,8 +231,10 @@ impl Publishing {
         self.unmerged = self.unmerged.min(self.uncalled.len());
         if adopts && self.uncalled.len() >= self.unmerged + SEPARATE_CALLS_MAX {
             for other in self.uncalled.clone() {
-                let merge = |Outgoing { spread, priority: own, .. }: &mut Outgoing| {
-                    if *own == priority && spread.reached == spread.called {
+                let merge = |outgoing: &mut Outgoing| {
+                    let is_mergeable = outgoing.priority == priority && !outgoing.has_unread_swarmed();
+                    let spread = &mut outgoing.spread;
+                    if is_mergeable && spread.reached == spread.called {
                         adopted += std::mem::replace(&mut spread.flooded, spread.called) - spread.called;
                     }
                 };

@@ -32,7 +32,7 @@ use crate::time::Time;
 const BATCH_MIN: usize = 16 << 10;
 
 /// Bytes per second that all quiet channels may push together. Each may use as much as it leaves free, so the lightest
-/// ones stay on their trees.
+/// ones stay on their trees. A slow line that is congested allows them less, since a tree takes several copies.
 const QUIET_MAX: u64 = 2 * BATCH_MIN as u64;
 
 /// Bytes that a channel must have sent within a second, or have waiting, to be busy. Below that, its offers would cost as much as its messages.
@@ -61,7 +61,7 @@ pub(super) enum Sending {
     Swarm(usize),
     /// It waits for an acknowledgement, but at most until this time.
     WaitUntil(Time),
-    /// It waits until a link has taken the previous batch.
+    /// It waits until a link has taken an earlier batch.
     WaitForSeed,
 }
 
@@ -74,10 +74,11 @@ pub(super) struct Congestion {
     unacked: VecDeque<Unacked>,
     // Invariant: the sum of the bytes of `unacked`.
     in_flight: usize,
-    /// The bytes that quiet channels have sent in the last second.
+    /// The bytes that quiet channels have sent in the last second, and those that were swarmed.
     quiet: MovingSum,
+    swarmed: MovingSum,
     swarmed_until: Time,
-    /// The channels that wait for room in the window, in the order of their turns.
+    /// The channels that wait for room in the window or among the seeds, in the order of their turns.
     waiting: VecDeque<ChannelName>,
 }
 
@@ -123,6 +124,12 @@ struct Backlog {
     is_mesh_late: bool,
 }
 
+impl ChannelRate {
+    pub(super) const fn last_swarmed(&self) -> Sequence {
+        self.last_swarmed
+    }
+}
+
 impl Default for Congestion {
     fn default() -> Self {
         Self {
@@ -130,6 +137,7 @@ impl Default for Congestion {
             unacked: VecDeque::new(),
             in_flight: 0,
             quiet: MovingSum::default(),
+            swarmed: MovingSum::default(),
             swarmed_until: Time::ZERO,
             waiting: VecDeque::new(),
         }
@@ -140,7 +148,14 @@ impl Congestion {
     /// Returns whether a channel is busy, if it has `waiting` bytes to send.
     fn is_busy(&self, now: Time, channel: &ChannelRate, waiting: usize) -> bool {
         let rate = channel.recent.get(now, SECOND);
-        let is_crowded = self.quiet.get(now, SECOND) + rate >= QUIET_MAX;
+        let quiet = self.quiet.get(now, SECOND);
+        // The next batch must leave as much free as it takes.
+        let is_crowded = if now < self.swarmed_until {
+            let by_line = self.swarmed.get(now, SECOND) / u64::from(BATCHES_PER_SECOND);
+            quiet + rate + 2 * waiting as u64 >= by_line.clamp(QUIET_MAX / 4, QUIET_MAX)
+        } else {
+            quiet + rate + 2 * quiet.min(waiting as u64) >= QUIET_MAX
+        };
         rate >= BATCH_MIN as u64 || (is_crowded && rate + waiting as u64 >= SPARSE_MAX)
     }
 
@@ -159,8 +174,8 @@ impl Congestion {
         if backlog.is_chunked {
             return Sending::Swarm(BATCH_BYTES_MAX);
         }
-        // A channel that has had to wait is a load too, even after its batches have left `recent`.
-        let has_backlog = (late_at.is_some() || now < self.swarmed_until) && backlog.bytes >= BATCH_MIN;
+        // A full window is a load too, even after its batches have left `recent`.
+        let has_backlog = late_at.is_some() && backlog.bytes >= BATCH_MIN;
         if !self.is_busy(now, channel, backlog.bytes) && !has_backlog {
             return push;
         }
@@ -184,6 +199,7 @@ impl Congestion {
         channel.last_batch = now;
         if is_swarmed {
             channel.last_swarmed = batch.last;
+            self.swarmed.add(now, SECOND, batch.bytes as u64);
         }
         if is_quiet {
             self.quiet.add(now, SECOND, batch.bytes as u64);
@@ -228,26 +244,53 @@ impl Publisher {
             self.roll_calls.iter().filter(|call| !call.count && *call.messages.stream() == stream);
         // What a node publishes before it has a neighbor reaches the mesh as one burst. An outbox needs it in batches.
         let is_alone = is_alone(env);
+        // The batches of a live feed wait for a link instead, which skips those that are too old.
+        let may_wait = outgoing.max_delay.is_none() && !is_alone;
         let backlog = Backlog {
             bytes: outgoing.gathered_bytes(),
-            // The batches of a live feed wait for a link instead, which skips those that are too old.
-            has_unseeded: outgoing.max_delay.is_none() && !is_alone && env.broadcast.has_unseeded(&stream),
+            has_unseeded: may_wait && env.broadcast.has_unseeded(&stream),
             is_chunked: outgoing.next_size().is_some_and(is_sent_in_chunks),
             is_mesh_late: is_alone || calls.any(|call| now.since(call.since) >= SECOND + ack_timeout(env)),
         };
         let congestion = &mut publishing.congestion;
         let sending = congestion.decide(now, &outgoing.rate, backlog);
-        if let Sending::WaitUntil(_) = sending {
-            if now >= congestion.swarmed_until {
-                if !std::mem::replace(&mut outgoing.rate.is_waiting, true) {
-                    congestion.waiting.push_back(channel.clone());
-                }
-            } else if env.cx.leaving != Leaving::No {
-                // No further message will fill the batch, and a node without neighbors leaves at once.
-                return Sending::Swarm(BATCH_BYTES_MAX);
-            }
+        let is_swarming = now < congestion.swarmed_until;
+        let sending = match sending {
+            Sending::Swarm(_) if may_wait && env.broadcast.is_seeding_full() => Sending::WaitForSeed,
+            Sending::WaitUntil(_) if !is_swarming => sending,
+            // No further message will fill the batch, and a node without neighbors leaves at once.
+            Sending::WaitUntil(_) if env.cx.leaving != Leaving::No => return Sending::Swarm(BATCH_BYTES_MAX),
+            _ => return sending,
+        };
+        if !std::mem::replace(&mut outgoing.rate.is_waiting, true) {
+            congestion.waiting.push_back(channel.clone());
         }
         sending
+    }
+
+    /// Handles the seeding of a channel's batch, which makes room for a channel that has waited longer, or for its next.
+    pub(crate) fn on_seeded(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) {
+        if let Some(outgoing) = self.publishing.channels.get_mut(channel)
+            && !std::mem::replace(&mut outgoing.rate.is_waiting, true)
+        {
+            self.publishing.congestion.waiting.push_back(channel.clone());
+        }
+        for _ in 0..self.publishing.congestion.waiting.len() {
+            if env.broadcast.is_seeding_full() {
+                return;
+            }
+            self.wake_next(env, now);
+        }
+    }
+
+    /// Lets the channel that has waited longest send. Returns `false` if there is none, or it has to wait again.
+    fn wake_next(&mut self, env: &mut Env<'_>, now: Time) -> bool {
+        let Some(channel) = self.publishing.congestion.waiting.pop_front() else { return false };
+        if let Some(outgoing) = self.publishing.channels.get_mut(&channel) {
+            outgoing.rate.is_waiting = false;
+        }
+        self.sign_next(env, now, &channel);
+        self.publishing.channels.get(&channel).is_none_or(|outgoing| !outgoing.rate.is_waiting)
     }
 
     /// Stops waiting for a link to take a seed once the last one is gone, so that an outbox gets the messages.
@@ -300,17 +343,10 @@ impl Publisher {
             return;
         }
         let acked = channels.map(|channel| (channel, self.acked_by_all(env, channel))).collect();
-        if !self.publishing.congestion.note_acked(now, &acked) {
-            return;
-        }
-        while let Some(channel) = self.publishing.congestion.waiting.pop_front() {
-            if let Some(outgoing) = self.publishing.channels.get_mut(&channel) {
-                outgoing.rate.is_waiting = false;
-            }
-            self.sign_next(env, now, &channel);
-            if self.publishing.channels.get(&channel).is_some_and(|outgoing| outgoing.rate.is_waiting) {
-                return;
-            }
+        if self.publishing.congestion.note_acked(now, &acked)
+            && now >= self.publishing.congestion.swarmed_until
+        {
+            while self.wake_next(env, now) {}
         }
     }
 

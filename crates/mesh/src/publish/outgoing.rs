@@ -364,6 +364,11 @@ impl Outgoing {
         if self.max_delay.is_some() { self.committed } else { self.confirmed }
     }
 
+    /// Returns whether a reader may still lack a swarmed message.
+    pub(super) fn has_unread_swarmed(&self) -> bool {
+        self.rate.last_swarmed() > self.read
+    }
+
     /// Records that all readers have the messages up to `through`, so that the window need not wait for other neighbors.
     pub(super) fn note_read(&mut self, through: Sequence) {
         self.read = self.read.max(through);

@@ -10,6 +10,7 @@ use peerchannel_wire::limits::INTERACTIVE_BODY_MAX;
 use peerchannel_wire::{ChannelName, Features};
 
 use super::outgoing::Outgoing;
+use super::receipts::queries::call_interval;
 use super::{Env, Publisher};
 use crate::broadcast::is_sent_in_chunks;
 use crate::context::Context;
@@ -78,7 +79,8 @@ impl Publisher {
         let unconfirmed = own.map_or(0, |own| own.unconfirmed_bytes) + size;
         let unreached = own.map_or(0, Outgoing::unreached_bytes) + size as u64;
         unconfirmed as u64 <= cx.config.publish_window_bytes as u64 / shares
-            && unreached <= self.mesh_window(cx) / shares
+            // A quiet channel gets a roll call only once it has sent half of that.
+            && unreached <= (self.mesh_window(cx) / shares).max(call_interval(cx) / 4)
     }
 
     /// Checks that a channel can be used now. If too many channels have messages in flight, a reliable

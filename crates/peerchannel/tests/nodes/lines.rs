@@ -175,6 +175,26 @@ async fn many_light_channels_share_the_upload_too() {
     assert!(took < Duration::from_secs(3), "{took:?}");
 }
 
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn quiet_channel_does_not_wait_behind_many_busy_ones() {
+    let homes = Homes::new(2, 0.0).await;
+    let mut inbox = homes.members[1].channel("chat").subscribe();
+    let chat = async {
+        loop {
+            let sent = Instant::now();
+            homes.members[0].channel("chat").publish(vec![0; 100]).await.unwrap();
+            next_message(&mut inbox).await;
+            assert!(sent.elapsed() < Duration::from_millis(400), "{:?}", sent.elapsed());
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::select! {
+        _ = homes.spread(100, 2000, 40_000_000) => {}
+        _ = chat => {}
+    }
+}
+
 /// Without the swarm, all streams wait in one queue. Their 2 MB need 16 s on the slow line, usually take 21, and about 140 if
 /// each stream is repaired by itself.
 #[tokio::test(start_paused = true)]

@@ -17,6 +17,11 @@ impl Broadcast {
         self.seeding.has_queued(stream)
     }
 
+    /// Returns whether so many of this node's channels wait for a link that no other should sign a swarmed batch.
+    pub(crate) fn is_seeding_full(&self) -> bool {
+        self.seeding.is_full()
+    }
+
     /// Seeds a batch that this node has published and retained.
     pub(super) fn seed_own(&mut self, env: &mut Env<'_>, now: Time, flood: &Flood, required: Sequence) {
         env.cx.stats.batches_striped += 1;
@@ -92,7 +97,7 @@ impl Broadcast {
         if flood.batch.is_complete() {
             offer(env, &self.downloads, &piece, recipients);
         }
-        self.downloads.on_accepted(&piece.batch);
+        self.downloads.on_accepted(now, &piece.batch);
         !children.is_empty()
     }
 

@@ -69,7 +69,7 @@ impl Broadcast {
         self.uncertified.expire(now);
         self.tree.expire_unwanted(&self.streams);
         self.tree.expire_trees(now);
-        self.downloads.expire(&self.streams);
+        self.downloads.expire(&self.streams, now);
         let newest = self.streams.expire(env, now);
         self.baseline.absence_mut().note_expired(newest);
         // Messages of expired streams are retained as history while there is capacity.

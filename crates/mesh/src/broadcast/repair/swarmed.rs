@@ -49,12 +49,18 @@ pub(super) fn defer_to_swarm(
     // The publisher's position includes the batches that are still spreading.
     let publisher = env.links.up_to(stream.origin).map(|link| link.id);
     let advertiser = repair.advertisers().find(|id| Some(*id) != publisher);
-    if !is_swarmed {
-        // The first swarmed batch may be on its way. But offers are unsigned, so they must not delay repair for long.
-        let may_begin = supplied.is_some() && advertiser.is_none() && waited < swarm_limit.min(2 * RETRY);
-        return if may_begin { SwarmVerdict::Wait } else { SwarmVerdict::NotSwarmed };
-    }
     let patience = SERVE_TIMEOUT.min(swarm_limit / 2);
+    if !is_swarmed {
+        // The stream's first swarmed batch may be on its way. Offers are unsigned, so they must not delay repair for long.
+        let is_offered = supplied.is_some();
+        let limit = match (parts.downloads.is_swarming(now, stream.origin), advertiser) {
+            (true, None) => swarm_limit,
+            (true, Some(_)) if is_offered => patience,
+            (false, None) if is_offered => swarm_limit.min(2 * RETRY),
+            _ => return SwarmVerdict::NotSwarmed,
+        };
+        return if waited < limit { SwarmVerdict::Wait } else { SwarmVerdict::NotSwarmed };
+    }
     if repair.is_being_answered() && now.since(repair.asked_at()) < patience {
         return SwarmVerdict::Wait;
     }

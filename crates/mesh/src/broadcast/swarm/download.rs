@@ -3,11 +3,11 @@
 //! A link with room in its pipeline pulls the oldest piece that it has offered, unless this node has that piece or
 //! expects it on another link. The streams of a link take turns, and so do the links if the downlink is full.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use peerchannel_wire::limits::BATCH_MESSAGES_MAX;
-use peerchannel_wire::{Sequence, StreamId, StreamRange};
+use peerchannel_wire::{NodeId, Sequence, StreamId, StreamRange};
 
 use super::offers::{Offer, Offers, StreamOffers};
 use super::piece::send_pulls;
@@ -30,6 +30,8 @@ pub(crate) struct Downloads {
     downlink: Downlink,
     /// The link that pulled last.
     turn: Option<LinkId>,
+    /// When the last swarmed batch of each publisher was accepted.
+    publishers: BTreeMap<NodeId, Time>,
 }
 
 #[derive(Debug, Default)]
@@ -75,7 +77,8 @@ impl Downloads {
     }
 
     /// Drops all offers of a batch that this node has accepted.
-    pub(crate) fn on_accepted(&mut self, batch: &StreamRange) {
+    pub(crate) fn on_accepted(&mut self, now: Time, batch: &StreamRange) {
+        self.publishers.insert(batch.stream().origin, now);
         for source in self.sources.values_mut() {
             source.offers.remove(batch);
         }
@@ -217,6 +220,11 @@ impl Downloads {
         if is_pulling { self.latency.smoothed() } else { Duration::ZERO }
     }
 
+    /// Returns whether a publisher's swarmed batches are arriving, in any of its channels.
+    pub(crate) fn is_swarming(&self, now: Time, publisher: NodeId) -> bool {
+        self.publishers.get(&publisher).is_some_and(|last| now.since(*last) < self.latency.timeout())
+    }
+
     /// Returns whether any neighbor has offered any part of a large message.
     pub(crate) fn is_offered(&self, stream: &StreamId, sequence: Sequence) -> bool {
         let mut offers = self.sources.values().filter_map(|source| source.offers.of_stream(stream));
@@ -232,8 +240,9 @@ impl Downloads {
         all.filter(move |piece| piece.batch.stream() == stream)
     }
 
-    /// Frees the offers that idle links still hold.
-    pub(crate) fn expire(&mut self, streams: &StreamTable) {
+    /// Frees the offers that idle links still hold, and forgets idle publishers.
+    pub(crate) fn expire(&mut self, streams: &StreamTable, now: Time) {
+        self.publishers.retain(|_, last| now.since(*last) < self.latency.timeout());
         for source in self.sources.values_mut() {
             source.offers.drop_outdated(streams);
         }

@@ -23,8 +23,10 @@ use crate::links::{Level, Link, Links, PerLink};
 use crate::output::Output;
 use crate::time::Time;
 
-/// Maximum number of channels without a free link that one pass over the queue skips, which bounds its work.
-const BLOCKED_MAX: usize = 64;
+/// Number of channels with a queued batch from which others wait before they sign one.
+///
+/// Digests advertise a batch once it is signed. If it then waited for seconds, every member would pull it from this node.
+const CHANNELS_MAX: usize = 8;
 
 /// This node's swarmed batches, from their signature until they should have reached all neighbors.
 #[derive(Debug, Default)]
@@ -83,6 +85,10 @@ impl Seeding {
             Some(channel) => channel.push_back(queued),
             None => self.queue.push_back([queued].into()),
         }
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.queue.len() >= CHANNELS_MAX
     }
 
     pub(crate) fn has_queued(&self, stream: &StreamId) -> bool {
@@ -150,7 +156,7 @@ impl Seeding {
             } else if furthest.is_some() {
                 channel.push_front(queued);
                 blocked.push(channel);
-                if is_uplink_free && blocked.len() < BLOCKED_MAX {
+                if is_uplink_free && blocked.len() < 2 * CHANNELS_MAX {
                     continue;
                 }
                 break;

@@ -149,7 +149,7 @@ impl DeliveryQueries {
 }
 
 /// Returns the bytes that an origin publishes between two roll calls.
-pub(super) fn call_interval(cx: &Context) -> u64 {
+pub(in crate::publish) fn call_interval(cx: &Context) -> u64 {
     let window = cx.config.publish_window_bytes;
     (window / CALLS_PER_WINDOW).max(CALL_INTERVAL_MIN).min(window / 4) as u64
 }
