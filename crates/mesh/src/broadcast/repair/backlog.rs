@@ -19,8 +19,9 @@ const SPEEDUP_MIN: u128 = 4;
 
 #[derive(Debug)]
 pub(super) struct Backlog {
-    /// The start of the period in which the link has delivered `bytes` of new messages.
+    /// The period in which the link has delivered `bytes` of new messages.
     since: Time,
+    last_batch: Time,
     bytes: usize,
     /// When it last delivered a late message.
     progress: Time,
@@ -40,22 +41,32 @@ struct Trial {
 
 impl Backlog {
     pub(super) const fn new(since: Time, try_at: Time) -> Self {
-        Self { since, bytes: 0, progress: since, try_at, pause: PULL_TIMEOUT_MIN, trial: None }
+        Self {
+            since,
+            last_batch: since,
+            bytes: 0,
+            progress: since,
+            try_at,
+            pause: PULL_TIMEOUT_MIN,
+            trial: None,
+        }
     }
 
-    /// Records a batch with new messages that is not late.
-    pub(super) const fn note_batch(&mut self, bytes: usize) {
+    /// Records a batch with new messages, for the link's rate.
+    pub(super) fn note_batch(&mut self, now: Time, bytes: usize) {
         self.bytes = self.bytes.saturating_add(bytes);
-    }
-
-    pub(super) fn note_late_batch(&mut self, now: Time, bytes: usize) {
-        self.note_batch(bytes);
-        self.progress = now;
+        self.last_batch = now;
         let period = now.since(self.since);
         if period > SERVE_TIMEOUT {
             self.since = self.since + period / 2;
-            self.bytes /= 2;
+            self.bytes = self.bytes.div_ceil(2);
         }
+    }
+
+    /// Records a batch with late messages, which also shows that the queue is still there.
+    pub(super) fn note_late_batch(&mut self, now: Time, bytes: usize) {
+        self.note_batch(now, bytes);
+        self.progress = now;
     }
 
     /// Returns the time until which the link counts as busy with its queue, unless it delivers more.
@@ -65,7 +76,7 @@ impl Backlog {
         if self.is_stalled() {
             return self.since + REPAIR_MAX;
         }
-        let period = self.progress.since(self.since);
+        let period = self.last_batch.since(self.since);
         let micros = period.as_micros() * BATCH_BYTES_MAX as u128 / self.bytes as u128;
         // A few small messages tell nothing about the rate.
         let longest = if self.bytes < BATCH_BYTES_MAX / 4 { PULL_TIMEOUT_MIN } else { REPAIR_MAX };
@@ -149,8 +160,15 @@ mod tests {
         let mut backlog = Backlog::new(at(0), at(250));
         backlog.note_late_batch(at(400), 100);
         assert_eq!(backlog.busy_until(), at(1400));
-        backlog.note_batch(BATCH_BYTES_MAX * 100);
+        backlog.note_batch(at(800), BATCH_BYTES_MAX * 100);
         assert_eq!(backlog.busy_until(), at(900));
+    }
+
+    #[test]
+    fn first_batches_of_a_slow_link_measure_it_although_they_are_not_late_yet() {
+        let mut backlog = Backlog::new(at(0), at(250));
+        backlog.note_batch(at(200), BATCH_BYTES_MAX / 2);
+        assert_eq!(backlog.busy_until(), at(1600));
     }
 
     #[test]

@@ -163,7 +163,7 @@ impl LossRecovery {
         } else if let Some(backlog) = &mut self.peers.of_mut(link).backlog
             && now < backlog.busy_until()
         {
-            backlog.note_batch(bytes);
+            backlog.note_batch(now, bytes);
         }
     }
 
