@@ -23,7 +23,7 @@ pub(super) struct Backlog {
     since: Time,
     last_batch: Time,
     bytes: usize,
-    /// When it last delivered a late message.
+    /// When it last delivered a late message, or was delayed by a duplicate.
     progress: Time,
     /// When the next trial is due, and the current interval between trials.
     try_at: Time,
@@ -67,6 +67,13 @@ impl Backlog {
     pub(super) fn note_late_batch(&mut self, now: Time, bytes: usize) {
         self.note_batch(now, bytes);
         self.progress = now;
+    }
+
+    /// Records a duplicate on any link, which has taken the line from this one for a while.
+    pub(super) fn note_duplicate(&mut self, now: Time) {
+        if now < self.busy_until() {
+            self.progress = now;
+        }
     }
 
     /// Returns the time until which the link counts as busy with its queue, unless it delivers more.

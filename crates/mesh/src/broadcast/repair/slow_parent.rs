@@ -141,18 +141,23 @@ impl LossRecovery {
         let stream = &flood.stream;
         let bytes = flood.batch.encoded().len();
         let (Some(link), Some(inbound)) = (env.links.get(from), parts.streams.get(stream)) else { return };
+        let is_duplicate = inbound.has_all(flood.batch.first(), flood.batch.last());
         if let Some(parent) = supplier(env, parts, stream).and_then(|id| env.links.get(id))
             && let Some(backlog) = &mut self.peers.of_mut(parent).backlog
-            && let Some(asked_at) = backlog.end_trial(from, stream)
         {
-            if backlog.is_outperformed(now, bytes, now.since(asked_at).saturating_sub(link.rtt)) {
-                self.peers.of_mut(parent).backlog = None;
-                replace_parent(env, parts, now, from, stream, flood.batch.last());
+            if is_duplicate {
+                backlog.note_duplicate(now);
             }
-            return;
+            if let Some(asked_at) = backlog.end_trial(from, stream) {
+                if backlog.is_outperformed(now, bytes, now.since(asked_at).saturating_sub(link.rtt)) {
+                    self.peers.of_mut(parent).backlog = None;
+                    replace_parent(env, parts, now, from, stream, flood.batch.last());
+                }
+                return;
+            }
         }
-        // Any peer can send duplicates.
-        if inbound.has_all(flood.batch.first(), flood.batch.last()) {
+        // Any peer can send duplicates, so they begin no backlog.
+        if is_duplicate {
             return;
         }
         let awaited_since = inbound.flow().awaited_since(flood.batch.first());
