@@ -126,9 +126,17 @@ async fn leaving_the_mesh_does_not_move_the_cursor_past_undelivered_messages() {
         stalled(&mut World::new(), &SimulatedDisk::default(), Some(ALL)).await;
     reader.leave().await;
     expect(&mut all, 0..64).await;
-    let Some(Incoming::Incomplete(report)) = all.next().await else { panic!("no report") };
+    let mut read = 64;
+    let mut next = all.next().await;
+    // A round of catch-up may have added one message to the full queue.
+    if let Some(Incoming::Message(message)) = &next {
+        read += 1;
+        assert_eq!(message.sequence.get(), read);
+        next = all.next().await;
+    }
+    let Some(Incoming::Incomplete(report)) = next else { panic!("no report: {next:?}") };
     assert_eq!((report.reason, all.next().await), (IncompleteReason::HistoryInterrupted, None));
-    assert_eq!(all.cursor().unwrap().positions[&(ann.node_id(), ann.epoch())].get(), 64);
+    assert_eq!(all.cursor().unwrap().positions[&(ann.node_id(), ann.epoch())].get(), read);
 }
 
 #[tokio::test(start_paused = true)]
