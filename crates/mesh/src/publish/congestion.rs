@@ -18,7 +18,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use peerchannel_wire::limits::BATCH_BYTES_MAX;
-use peerchannel_wire::{ChannelName, Features, Sequence};
+use peerchannel_wire::{Batch, ChannelName, Features, Sequence};
 
 use super::acks::owed_ack;
 use super::{Env, Publisher};
@@ -78,6 +78,8 @@ pub(super) struct Congestion {
     quiet: MovingSum,
     swarmed: MovingSum,
     swarmed_until: Time,
+    /// The number of swarmed batches that are being signed, or written to an outbox.
+    signing: usize,
     /// The channels that wait for room in the window or among the seeds, in the order of their turns.
     waiting: VecDeque<ChannelName>,
 }
@@ -139,6 +141,7 @@ impl Default for Congestion {
             quiet: MovingSum::default(),
             swarmed: MovingSum::default(),
             swarmed_until: Time::ZERO,
+            signing: 0,
             waiting: VecDeque::new(),
         }
     }
@@ -199,6 +202,7 @@ impl Congestion {
         channel.last_batch = now;
         if is_swarmed {
             channel.last_swarmed = batch.last;
+            self.signing += 1;
             self.swarmed.add(now, SECOND, batch.bytes as u64);
         }
         if is_quiet {
@@ -209,6 +213,10 @@ impl Congestion {
             let window_used = if is_swarmed { 0 } else { self.in_flight };
             self.unacked.push_back(Unacked { batch, window_used });
         }
+    }
+
+    pub(super) fn note_signed(&mut self, batch: &Batch) {
+        self.signing = self.signing.saturating_sub(usize::from(batch.is_swarmed()));
     }
 
     /// Records the messages that all neighbors have in some channels. Returns whether that frees the window.
@@ -256,7 +264,9 @@ impl Publisher {
         let sending = congestion.decide(now, &outgoing.rate, backlog);
         let is_swarming = now < congestion.swarmed_until;
         let sending = match sending {
-            Sending::Swarm(_) if may_wait && env.broadcast.is_seeding_full() => Sending::WaitForSeed,
+            Sending::Swarm(_) if may_wait && env.broadcast.is_seeding_full(congestion.signing) => {
+                Sending::WaitForSeed
+            }
             Sending::WaitUntil(_) if !is_swarming => sending,
             // No further message will fill the batch, and a node without neighbors leaves at once.
             Sending::WaitUntil(_) if env.cx.leaving != Leaving::No => return Sending::Swarm(BATCH_BYTES_MAX),
@@ -276,7 +286,7 @@ impl Publisher {
             self.publishing.congestion.waiting.push_back(channel.clone());
         }
         for _ in 0..self.publishing.congestion.waiting.len() {
-            if env.broadcast.is_seeding_full() {
+            if env.broadcast.is_seeding_full(self.publishing.congestion.signing) {
                 return;
             }
             self.wake_next(env, now);

@@ -332,6 +332,7 @@ impl Publisher {
             outgoing.note_retained(&batch);
         }
         self.publishing.budget.note_signed(cost);
+        self.publishing.congestion.note_signed(&batch);
         env.cx.stats.batches_sent += 1;
         self.publishing.note_flooded(channel, batch.last(), window_cost(&batch));
         let last = batch.last();

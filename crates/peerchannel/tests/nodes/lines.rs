@@ -207,6 +207,26 @@ async fn queued_messages_of_many_streams_are_not_pulled_from_other_neighbors() {
     assert!(took < Duration::from_secs(96), "{took:?}");
 }
 
+/// Each batch takes half a second on the slow line, so the first one alone must show the parent's backlog.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn queued_full_batches_are_not_pulled_from_other_neighbors() {
+    const MESSAGES: u64 = 32;
+    let homes =
+        Homes::with_features(4, 0.0, &Config::default(), Features::SUPPORTED & !Features::SWARM).await;
+    homes.network.set_line(address(3), RATE / 10, RATE / 10);
+    let mut inbox = homes.members[3].channel("c").subscribe();
+    for _ in 0..MESSAGES {
+        homes.members[0].channel("c").publish(vec![0; 60_000]).await.unwrap();
+        sleep(Duration::from_millis(120)).await;
+    }
+    for _ in 0..MESSAGES {
+        next_message(&mut inbox).await;
+    }
+    let received = homes.members[3].stats().await.unwrap().bytes_in;
+    assert!(received < MESSAGES * 60_000 * 7 / 4, "{received} bytes");
+}
+
 /// A publisher need not wait for a reader while retention covers what it lacks, so the stream is larger than that.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
@@ -386,6 +406,37 @@ async fn slow_viewer_of_a_live_feed_skips_frames_and_delays_nobody() {
         assert!(slow.frames > FRAMES / 8 && slow.longest_delay < MAX_DELAY * 3, "{slow:?}");
         // One of the first frames may be seeded to the slow viewer, before it has fallen behind.
         assert!(fast.iter().all(|fast| fast.skipped <= 2 && fast.longest_delay < MAX_DELAY), "{fast:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn live_feeds_that_exceed_the_line_do_not_starve_a_reliable_channel() {
+    let homes = Homes::with_config(2, 0.0, &Config::default()).await;
+    homes.network.set_line(address(0), RATE / 10, RATE / 10);
+    let _viewer = homes.members[1].subscribe_matching("camera/#").unwrap();
+    let mut inbox = homes.members[1].channel("files").subscribe();
+    let mut cameras = Vec::new();
+    for index in 0..12 {
+        let camera = homes.members[0].channel(format!("camera/{index}"));
+        camera.set_max_delay(Some(MAX_DELAY)).await.unwrap();
+        cameras.push(camera);
+    }
+    let feeds = async {
+        loop {
+            for camera in &cameras {
+                let _ = camera.try_publish(vec![0; SIZE]).await;
+            }
+            sleep(Duration::from_millis(250)).await;
+        }
+    };
+    let upload = async {
+        sleep(Duration::from_secs(3)).await;
+        homes.members[0].channel("files").publish(vec![0; 40_000]).await.unwrap();
+        timeout(Duration::from_secs(10), next_message(&mut inbox)).await
+    };
+    tokio::select! {
+        _ = feeds => {}
+        received = upload => assert_eq!(received.expect("the channel is starved").payload.len(), 40_000),
     }
 }
 

@@ -18,8 +18,8 @@ impl Broadcast {
     }
 
     /// Returns whether so many of this node's channels wait for a link that no other should sign a swarmed batch.
-    pub(crate) fn is_seeding_full(&self) -> bool {
-        self.seeding.is_full()
+    pub(crate) fn is_seeding_full(&self, signing: usize) -> bool {
+        self.seeding.is_full(signing)
     }
 
     /// Seeds a batch that this node has published and retained.

@@ -164,7 +164,9 @@ impl LossRecovery {
         let is_late = awaited_since.is_some_and(|since| now.since(since) >= PULL_TIMEOUT_MIN);
         if is_late {
             let overdue_at = inbound.flow().due(env.cx.health.factor(now)).unwrap_or(now);
-            self.assume_backlog(now, link, Backlog::new(now, overdue_at)).note_late_batch(now, bytes);
+            // The batch has taken the link since the stream last advanced.
+            let since = inbound.flow().stalled_since();
+            self.assume_backlog(now, link, Backlog::new(since, overdue_at)).note_late_batch(now, bytes);
         } else if let Some(backlog) = &mut self.peers.of_mut(link).backlog
             && now < backlog.busy_until()
         {

@@ -4,6 +4,8 @@
 //! offers the hole, and either a neighbor has advertised it or it has lasted for seconds. It first asks for offers, so
 //! that the pipelines pace the catch-up too. It pulls what nobody offers then (docs/protocol.md section 4.17).
 
+use std::time::Duration;
+
 use peerchannel_wire::{Extension, StreamId, StreamRange};
 
 use super::RecoveryParts;
@@ -36,7 +38,7 @@ pub(super) fn defer_to_swarm(
     stream: &StreamId,
     holes: &Holes,
 ) -> SwarmVerdict {
-    let (Some(&(missing, _)), Some(inbound)) = (holes.first(), parts.streams.get_mut(stream)) else {
+    let (Some(&(missing, hole_end)), Some(inbound)) = (holes.first(), parts.streams.get_mut(stream)) else {
         return SwarmVerdict::NotSwarmed;
     };
     let is_swarmed = inbound.flow().is_swarmed(missing);
@@ -53,11 +55,13 @@ pub(super) fn defer_to_swarm(
     if !is_swarmed {
         // The stream's first swarmed batch may be on its way. Offers are unsigned, so they must not delay repair for long.
         let is_offered = supplied.is_some();
-        let limit = match (parts.downloads.is_swarming(now, stream.origin), advertiser) {
-            (true, None) => swarm_limit,
-            (true, Some(_)) if is_offered => patience,
-            (false, None) if is_offered => swarm_limit.min(2 * RETRY),
-            _ => return SwarmVerdict::NotSwarmed,
+        let may_await_seed = advertiser.is_none() && hole_end == known;
+        let limit = if parts.downloads.is_swarming(now, stream.origin) && (is_offered || may_await_seed) {
+            patience
+        } else if is_offered && advertiser.is_none() {
+            swarm_limit.min(2 * RETRY)
+        } else {
+            Duration::ZERO
         };
         return if waited < limit { SwarmVerdict::Wait } else { SwarmVerdict::NotSwarmed };
     }

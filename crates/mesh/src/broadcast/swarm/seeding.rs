@@ -87,8 +87,12 @@ impl Seeding {
         }
     }
 
-    pub(crate) fn is_full(&self) -> bool {
-        self.queue.len() >= CHANNELS_MAX
+    /// Returns whether no further channel should sign a batch, given the number of batches that are `coming`.
+    ///
+    /// Live feeds do not count, because they sign regardless and would keep the queue full.
+    pub(crate) fn is_full(&self, coming: usize) -> bool {
+        let fronts = self.queue.iter().filter_map(VecDeque::front);
+        fronts.filter(|queued| queued.expires.is_none()).count() + coming >= CHANNELS_MAX
     }
 
     pub(crate) fn has_queued(&self, stream: &StreamId) -> bool {

@@ -172,6 +172,45 @@ fn hole_that_nobody_offers_is_repaired_from_the_publisher_after_a_while() {
     assert_eq!(pulled(&stage), [(PUBLISHER, 2)]);
 }
 
+fn chat(first: u64, last: u64) -> StreamRange {
+    let messages = range(id(PUBLISHER), first, last);
+    let stream = StreamId { channel: ChannelName::new("chat").unwrap(), ..messages.stream().clone() };
+    StreamRange::new(stream, messages.first(), messages.last()).unwrap()
+}
+
+fn chat_arrives(stage: &mut Stage, sequence: u64) {
+    let batch = Arc::new(batch(sequence).in_swarm(false).sign(None));
+    let flood = Flood { stream: chat(1, 1).stream().clone(), hops: 0, route: Route::OwnTree, batch };
+    stage.input(Input::Data { link: stage.link(PUBLISHER), frame: DataFrame::Flood(flood) });
+}
+
+/// Returns how many seconds a member waits to pull the second message of a chat while the publisher swarms another
+/// channel. Only the publisher advertises the chat, through the message `last`, and it pushes any after the second.
+fn seconds_until_chat_is_repaired(last: u64) -> u64 {
+    let mut stage = member();
+    chat_arrives(&mut stage, 1);
+    stage.control(stage.link(PUBLISHER), ControlFrame::Announce(vec![chat(1, last)]));
+    for sequence in 3..=last {
+        chat_arrives(&mut stage, sequence);
+    }
+    for second in 1..30 {
+        for half in 0..2 {
+            arrives(&mut stage, PUBLISHER, 2 * second + half);
+            stage.run_for(SECOND / 2);
+        }
+        if pulled(&stage).contains(&(PUBLISHER, 2)) {
+            return second;
+        }
+    }
+    panic!("the message is never pulled");
+}
+
+#[test]
+fn swarm_of_another_channel_delays_only_the_repair_of_a_tail() {
+    assert_eq!(seconds_until_chat_is_repaired(3), 1);
+    assert!((5..=6).contains(&seconds_until_chat_is_repaired(2)));
+}
+
 #[test]
 fn hole_is_pulled_before_a_short_repair_limit_ends() {
     let mut config = Config::default();
