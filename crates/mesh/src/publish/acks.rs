@@ -256,12 +256,19 @@ impl Publisher {
             self.publishing.waited_for = waited_for().map(|link| link.id).collect();
             channels = self.publishing.busy().map(|(channel, _)| channel.clone()).collect();
         }
+        let mut is_drained = false;
         for channel in channels {
             let acked = waited_for().filter_map(|link| owed_ack(env, link, &channel)).min();
             // Uncommitted messages stay in the window, so that retention keeps them.
             self.publishing.update(&channel, |outgoing| {
                 outgoing.confirm(acked.map_or(outgoing.committed, |acked| acked.min(outgoing.committed)));
+                if outgoing.unconfirmed_bytes == 0 {
+                    is_drained |= std::mem::take(&mut outgoing.is_awaited);
+                }
             });
+        }
+        if is_drained {
+            env.cx.emit(Event::PublishReady);
         }
         self.notify_if_ready(env);
     }

@@ -94,6 +94,8 @@ pub(crate) struct Outgoing {
     pub(super) flooded: Sequence,
     /// The last message that a custodian has.
     pub(super) committed: Sequence,
+    /// Whether a blocked publish is retried as soon as this channel has nothing left in the publish window.
+    pub(super) is_awaited: bool,
 
     /// The last message that has left the publish window.
     confirmed: Sequence,

@@ -83,6 +83,13 @@ impl Publisher {
             && unreached <= (self.mesh_window(cx) / shares).max(call_interval(cx) / 4)
     }
 
+    /// Implements `Node::notify_when_drained`.
+    pub(crate) fn notify_when_drained(&mut self, channel: &ChannelName) {
+        if let Some(outgoing) = self.publishing.channels.get_mut(channel) {
+            outgoing.is_awaited = outgoing.unconfirmed_bytes > 0;
+        }
+    }
+
     /// Checks that a channel can be used now. If too many channels have messages in flight, a reliable
     /// message is rejected with the same backpressure error as for a full window.
     pub(super) fn check_channel(

@@ -1,6 +1,6 @@
 //! Handling of publish commands, including the queue for those that backpressure blocks.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::mem::discriminant;
 
 use bytes::Bytes;
@@ -46,15 +46,24 @@ impl Publishing {
             let _ = request.reply.send(Err(error));
             return;
         }
-        if !self.must_wait(core, &request) {
-            if let Some(request) = try_publish(core, request) {
+        self.attempt(core, request);
+    }
+
+    fn attempt(&mut self, core: &SharedCore, request: PublishRequest) {
+        // A message whose caller cancelled before it was accepted is not published.
+        if request.reply.is_closed() {
+            return;
+        }
+        let result =
+            if self.must_wait(core, &request) { Err(Rejection::Busy) } else { submit(core, &request) };
+        match result {
+            Err(Rejection::Busy) if request.when_busy == WhenBusy::Wait => {
+                core.with(|core, _| core.notify_when_drained(&request.channel));
                 self.add(request);
             }
-        } else if request.when_busy == WhenBusy::Wait {
-            self.add(request);
-        } else {
-            // The request would have to wait behind earlier ones.
-            let _ = request.reply.send(Err(Rejection::Busy.into()));
+            result => {
+                let _ = request.reply.send(result.map_err(Into::into));
+            }
         }
     }
 
@@ -88,14 +97,8 @@ impl Publishing {
 
     /// Retries the blocked publishes.
     pub(super) fn resume(&mut self, core: &SharedCore) {
-        let mut busy = HashSet::new();
         for request in std::mem::take(&mut self.blocked) {
-            let queue = (request.channel.clone(), discriminant(&request.lane));
-            let blocked = if busy.contains(&queue) { Some(request) } else { try_publish(core, request) };
-            if let Some(request) = blocked {
-                busy.insert(queue);
-                self.blocked.push_back(request);
-            }
+            self.attempt(core, request);
         }
     }
 
@@ -107,21 +110,6 @@ impl Publishing {
         }
         self.blocked.push_back(request);
     }
-}
-
-/// Publishes a message, or returns the request if it has to wait.
-fn try_publish(core: &SharedCore, request: PublishRequest) -> Option<PublishRequest> {
-    // A message whose caller cancelled before it was accepted is not published.
-    if request.reply.is_closed() {
-        return None;
-    }
-    match submit(core, &request) {
-        Err(Rejection::Busy) if request.when_busy == WhenBusy::Wait => return Some(request),
-        result => {
-            let _ = request.reply.send(result.map_err(Into::into));
-        }
-    }
-    None
 }
 
 fn submit(core: &SharedCore, request: &PublishRequest) -> Result<Accepted, Rejection> {

@@ -153,6 +153,27 @@ async fn blocked_publish_is_not_starved_by_a_channel_that_never_waits() {
     }
 }
 
+/// The burst exceeds the chat's share of the reserve. Half of the window takes over 30 s to drain.
+#[tokio::test(start_paused = true)]
+async fn blocked_chat_resumes_when_its_own_messages_are_acknowledged() {
+    let homes = Homes::with_config(2, 0.0, &Config::default()).await;
+    homes.network.set_line(address(0), RATE / 10, RATE / 10);
+    let mut inbox = homes.members[1].channel("chat").subscribe();
+    let chat = async {
+        sleep(Duration::from_secs(3)).await;
+        for _ in 0..200 {
+            homes.members[0].channel("chat").publish(vec![0; 20]).await.unwrap();
+        }
+        for _ in 0..200 {
+            next_message(&mut inbox).await;
+        }
+    };
+    tokio::select! {
+        _ = homes.spread(100, 8000, u32::MAX) => panic!("the load has ended"),
+        result = timeout(Duration::from_secs(10), chat) => result.expect("the chat is blocked"),
+    }
+}
+
 /// A publisher that uploaded every copy itself would take four times as long.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]

@@ -271,4 +271,11 @@ impl Node {
     pub fn is_quiet(&self, channel: &ChannelName, size: usize) -> bool {
         self.publish.is_quiet(&self.cx, channel, size)
     }
+
+    /// Requests an extra [`Event::PublishReady`](crate::Event::PublishReady) for when the channel's messages, if any,
+    /// have left the publish window. A blocked message may then be [quiet](Self::is_quiet), even though other channels
+    /// keep the window full for minutes.
+    pub fn notify_when_drained(&mut self, channel: &ChannelName) {
+        self.publish.notify_when_drained(channel);
+    }
 }
