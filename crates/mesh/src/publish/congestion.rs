@@ -21,6 +21,7 @@ use peerchannel_wire::limits::BATCH_BYTES_MAX;
 use peerchannel_wire::{Batch, ChannelName, Features, Sequence};
 
 use super::acks::owed_ack;
+use super::outgoing::BATCH_COST_MIN;
 use super::{Env, Publisher};
 use crate::broadcast::{Broadcast, is_sent_in_chunks};
 use crate::context::{Context, Leaving, MovingSum};
@@ -32,11 +33,8 @@ use crate::time::Time;
 const BATCH_MIN: usize = 16 << 10;
 
 /// Bytes per second that all quiet channels may push together. Each may use as much as it leaves free, so the lightest
-/// ones stay on their trees. A slow line that is congested allows them less, since a tree takes several copies.
+/// ones stay on their trees.
 const QUIET_MAX: u64 = 2 * BATCH_MIN as u64;
-
-/// Bytes that a channel must have sent within a second, or have waiting, to be busy. Below that, its offers would cost as much as its messages.
-const SPARSE_MAX: u64 = 1 << 10;
 
 /// Number of batches per second into which a swarmed channel is cut, so that their size follows the line's rate
 /// (measured: `cargo xtask bench lines --simulated`).
@@ -74,7 +72,7 @@ pub(super) struct Congestion {
     unacked: VecDeque<Unacked>,
     // Invariant: the sum of the bytes of `unacked`.
     in_flight: usize,
-    /// The bytes that quiet channels have sent in the last second, and those that were swarmed.
+    /// The cost of what quiet channels have sent in the last second, and the bytes that were swarmed.
     quiet: MovingSum,
     swarmed: MovingSum,
     swarmed_until: Time,
@@ -90,6 +88,8 @@ pub(super) struct ChannelRate {
     /// The bytes that were sent in the last second.
     recent: MovingSum,
     last_batch: Time,
+    /// Whether the last batch was swarmed.
+    was_swarmed: bool,
     /// The last message of the last swarmed batch.
     last_swarmed: Sequence,
     /// Whether it is in [`Congestion::waiting`].
@@ -152,14 +152,22 @@ impl Congestion {
     fn is_busy(&self, now: Time, channel: &ChannelRate, waiting: usize) -> bool {
         let rate = channel.recent.get(now, SECOND);
         let quiet = self.quiet.get(now, SECOND);
-        // The next batch must leave as much free as it takes.
-        let is_crowded = if now < self.swarmed_until {
-            let by_line = self.swarmed.get(now, SECOND) / u64::from(BATCHES_PER_SECOND);
-            quiet + rate + 2 * waiting as u64 >= by_line.clamp(QUIET_MAX / 4, QUIET_MAX)
-        } else {
-            quiet + rate + 2 * quiet.min(waiting as u64) >= QUIET_MAX
-        };
-        rate >= BATCH_MIN as u64 || (is_crowded && rate + waiting as u64 >= SPARSE_MAX)
+        // The next batch must leave as much free as it takes, unless the line is idle.
+        let next = if now < self.swarmed_until { waiting as u64 } else { quiet.min(waiting as u64) };
+        let is_crowded = quiet + self.quiet_cost(now, rate + 2 * next) >= QUIET_MAX;
+        // Equal channels must not take turns: a member that catches up repairs each pushed batch by itself.
+        let stays_swarmed = channel.was_swarmed && quiet >= QUIET_MAX / 2;
+        rate >= BATCH_MIN as u64 || is_crowded || stays_swarmed
+    }
+
+    /// Returns how much of [`QUIET_MAX`] some bytes take: up to four times as many on a slow line that is congested,
+    /// since a tree takes several copies.
+    fn quiet_cost(&self, now: Time, bytes: u64) -> u64 {
+        if now >= self.swarmed_until {
+            return bytes;
+        }
+        let by_line = self.swarmed.get(now, SECOND) / u64::from(BATCHES_PER_SECOND);
+        bytes * QUIET_MAX / by_line.clamp(QUIET_MAX / 4, QUIET_MAX)
     }
 
     fn decide(&mut self, now: Time, channel: &ChannelRate, backlog: Backlog) -> Sending {
@@ -200,13 +208,15 @@ impl Congestion {
         let is_quiet = !is_swarmed && !self.is_busy(now, channel, batch.bytes);
         channel.recent.add(now, SECOND, batch.bytes as u64);
         channel.last_batch = now;
+        channel.was_swarmed = is_swarmed;
         if is_swarmed {
             channel.last_swarmed = batch.last;
             self.signing += 1;
             self.swarmed.add(now, SECOND, batch.bytes as u64);
         }
         if is_quiet {
-            self.quiet.add(now, SECOND, batch.bytes as u64);
+            let cost = self.quiet_cost(now, batch.bytes.max(BATCH_COST_MIN) as u64);
+            self.quiet.add(now, SECOND, cost);
         }
         if (!is_quiet || batch.bytes >= BATCH_MIN / 2) && self.unacked.len() < TRACKED_MAX {
             self.in_flight += batch.bytes;
