@@ -196,6 +196,25 @@ async fn many_light_channels_share_the_upload_too() {
     assert!(took < Duration::from_secs(3), "{took:?}");
 }
 
+/// Each channel carries one message in four seconds.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn sparse_channels_share_the_upload_too() {
+    let homes = Homes::with_config(5, 0.0, &Config::default()).await;
+    let took = homes.spread(1000, 3000, 4_000_000).await;
+    assert!(took < Duration::from_secs(15), "{took:?}");
+}
+
+/// The 6 MB need 48 s on the slow line, so most streams wait for their turn longer than the repair timeout.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn slow_reader_of_many_swarmed_channels_loses_nothing() {
+    let homes = Homes::with_config(4, 0.0, &Config::default()).await;
+    homes.network.set_line(address(3), RATE / 10, RATE / 10);
+    let took = homes.spread(100, 3000, 9_000_000).await;
+    assert!(took < Duration::from_secs(72), "{took:?}");
+}
+
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn quiet_channel_does_not_wait_behind_many_busy_ones() {

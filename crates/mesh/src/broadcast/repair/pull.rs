@@ -12,7 +12,7 @@ use peerchannel_wire::{ControlFrame, Sequence, StreamId, StreamRange};
 use super::backlog::Backlog;
 use super::detect::{REPAIR_MAX, REPAIR_MIN};
 use super::slow_parent::supplier;
-use super::swarmed::{SwarmVerdict, defer_to_swarm};
+use super::swarmed::SwarmVerdict;
 use super::{LossRecovery, RecoveryParts};
 use crate::broadcast::baseline::request_timeline;
 use crate::broadcast::env::Env;
@@ -47,6 +47,8 @@ struct PullPlan {
     fallback: bool,
     /// The neighbor to ask first, if one is most likely to have the messages.
     source: Option<LinkId>,
+    /// Whether the messages are swarmed, so that their absence says nothing about the tree.
+    is_swarmed: bool,
 }
 
 impl LossRecovery {
@@ -66,7 +68,7 @@ impl LossRecovery {
         }
         self.start_trial(env, parts, now, stream);
         let holes = pullable_holes(env, parts.streams, now, stream)?;
-        let swarm = defer_to_swarm(env, parts, now, stream, &holes);
+        let swarm = self.defer_to_swarm(env, parts, now, stream, &holes);
         if swarm == SwarmVerdict::Wait {
             env.cx.timers.set(Timer::Repair(stream.clone()), now + PULL_TIMEOUT_MIN);
             return None;
@@ -79,7 +81,7 @@ impl LossRecovery {
         }
         let plan = match swarm {
             SwarmVerdict::Repair { holes, source } => {
-                PullPlan { holes, is_arriving: false, fallback: false, source }
+                PullPlan { holes, is_arriving: false, fallback: false, source, is_swarmed: true }
             }
             _ => self.plan_pull(env, parts, now, stream, holes)?,
         };
@@ -204,7 +206,7 @@ impl LossRecovery {
             env.cx.timers.set(Timer::Repair(stream.clone()), now + PULL_TIMEOUT_MIN);
             return None;
         }
-        Some(PullPlan { holes, is_arriving, fallback, source: None })
+        Some(PullPlan { holes, is_arriving, fallback, source: None, is_swarmed: false })
     }
 
     /// Records which neighbors failed to deliver a stream's first missing message in time. These may be the
@@ -315,10 +317,12 @@ impl LossRecovery {
         let is_hole =
             plan.is_arriving && inbound.first_gap_end().is_some_and(|end| end < inbound.known_through());
         let route = inbound.route();
-        let Some(missing) = inbound.repair().map(Repair::missing) else { return };
+        if inbound.repair().is_none() {
+            return;
+        }
         let has_queue =
             parent.is_some_and(|parent| self.keeps_parent(parts.tree, now, parent, stream, inbound));
-        let by_tree = !catching_up && !has_queue && !inbound.flow().is_swarmed(missing);
+        let by_tree = !catching_up && !has_queue && !plan.is_swarmed;
         send_pull(env.cx, now, link, stream, inbound, plan.holes);
         // A parent that pushes the messages after a hole is working, and had the hole itself.
         if by_tree && !(is_hole && parts.tree.tolerate_hole(stream.origin, route)) {

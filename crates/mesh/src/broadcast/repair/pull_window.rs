@@ -18,7 +18,7 @@ use super::detect::REPAIR_MIN;
 use super::pull::RETRY;
 use super::serve::SERVING_MAX;
 use crate::broadcast::env::Env;
-use crate::broadcast::stream::{PULL_TIMEOUT_MIN, StreamTable};
+use crate::broadcast::stream::{PULL_TIMEOUT_MIN, SERVE_TIMEOUT, StreamTable};
 use crate::context::Timer;
 use crate::input::LinkId;
 use crate::time::Time;
@@ -58,6 +58,8 @@ pub(crate) struct PullWindow {
     /// The latest retry time given to a stream that waits for a free pull slot. The next stream to wait is
     /// scheduled after it.
     next_retry: Time,
+    /// When the neighbor may next be used to repair a hole that is offered to the swarm.
+    next_doubt: Time,
 }
 
 impl PullWindow {
@@ -72,6 +74,15 @@ impl PullWindow {
         if self.has_room() {
             self.open.entry(stream.clone()).or_insert(now);
         }
+    }
+
+    /// Returns whether the neighbor may be used for an offered hole now. If so, it is not for a while.
+    pub(super) fn take_doubt_turn(&mut self, now: Time) -> bool {
+        let is_due = now >= self.next_doubt;
+        if is_due {
+            self.next_doubt = now + SERVE_TIMEOUT;
+        }
+        is_due
     }
 
     pub(super) fn is_catching_up(&self) -> bool {

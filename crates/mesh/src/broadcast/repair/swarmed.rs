@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use peerchannel_wire::{Extension, StreamId, StreamRange};
 
-use super::RecoveryParts;
 use super::pull::{Holes, RETRY};
+use super::{LossRecovery, RecoveryParts};
 use crate::broadcast::env::Env;
-use crate::broadcast::stream::SERVE_TIMEOUT;
+use crate::broadcast::stream::{Repair, SERVE_TIMEOUT};
 use crate::input::LinkId;
 use crate::time::Time;
 
@@ -31,60 +31,83 @@ pub(super) enum SwarmVerdict {
     },
 }
 
-pub(super) fn defer_to_swarm(
-    env: &mut Env<'_>,
-    parts: &mut RecoveryParts<'_>,
-    now: Time,
-    stream: &StreamId,
-    holes: &Holes,
-) -> SwarmVerdict {
-    let (Some(&(missing, hole_end)), Some(inbound)) = (holes.first(), parts.streams.get_mut(stream)) else {
-        return SwarmVerdict::NotSwarmed;
-    };
-    let is_swarmed = inbound.flow().is_swarmed(missing);
-    let known = inbound.known_through();
-    let supplied = parts.downloads.next_supplied(inbound, stream, missing);
-    let Some(repair) = inbound.repair_mut() else { return SwarmVerdict::NotSwarmed };
-    let waited = now.since(repair.since());
-    // The first half of the repair limit is for the swarm, and the second for pulls, in case the offers are false.
-    let swarm_limit = env.cx.config.repair_limit / 2;
-    // The publisher's position includes the batches that are still spreading.
-    let publisher = env.links.up_to(stream.origin).map(|link| link.id);
-    let advertiser = repair.advertisers().find(|id| Some(*id) != publisher);
-    let patience = SERVE_TIMEOUT.min(swarm_limit / 2);
-    if !is_swarmed {
-        // The stream's first swarmed batch may be on its way. Offers are unsigned, so they must not delay repair for long.
-        let is_offered = supplied.is_some();
-        let may_await_seed = advertiser.is_none() && hole_end == known;
-        let limit = if parts.downloads.is_swarming(now, stream.origin) && (is_offered || may_await_seed) {
-            patience
-        } else if is_offered && advertiser.is_none() {
-            swarm_limit.min(2 * RETRY)
-        } else {
-            Duration::ZERO
+impl LossRecovery {
+    pub(super) fn defer_to_swarm(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        stream: &StreamId,
+        holes: &Holes,
+    ) -> SwarmVerdict {
+        let (Some(&(missing, hole_end)), Some(inbound)) = (holes.first(), parts.streams.get_mut(stream))
+        else {
+            return SwarmVerdict::NotSwarmed;
         };
-        return if waited < limit { SwarmVerdict::Wait } else { SwarmVerdict::NotSwarmed };
-    }
-    if repair.is_being_answered() && now.since(repair.asked_at()) < patience {
-        return SwarmVerdict::Wait;
-    }
-    let is_supplied = supplied == Some(missing);
-    let Some(wanted_at) = repair.wanted_at() else {
-        let is_due = waited >= patience || (!is_supplied && (advertiser.is_some() || repair.has_refusals()));
-        if is_due && let Some(want) = StreamRange::new(stream.clone(), missing, known).map(Extension::Want) {
-            let members = repair.advertisers().filter(|id| Some(*id) != publisher);
-            for link in members.take(WANT_FANOUT - 1).chain(publisher) {
-                env.links.send_extension(env.cx, link, &want);
-            }
-            repair.record_want(now);
+        let known = inbound.known_through();
+        let supplied = parts.downloads.next_supplied(inbound, stream, missing);
+        let is_supplied = supplied == Some(missing);
+        let is_swarming = parts.downloads.is_swarming(now, stream.origin);
+        // Behind many streams, the first swarmed batch of this one may be long in coming.
+        let is_swarmed = inbound.flow().is_swarmed(missing) || (is_supplied && is_swarming);
+        let Some(repair) = inbound.repair_mut() else { return SwarmVerdict::NotSwarmed };
+        let waited = now.since(repair.since());
+        // The first half of the repair limit is for the swarm, and the second for pulls, in case the offers are false.
+        let swarm_limit = env.cx.config.repair_limit / 2;
+        // The publisher's position includes the batches that are still spreading.
+        let publisher = env.links.up_to(stream.origin).map(|link| link.id);
+        let advertiser = repair.advertisers().find(|id| Some(*id) != publisher);
+        let patience = SERVE_TIMEOUT.min(swarm_limit / 2);
+        if !is_swarmed {
+            // The stream's first swarmed batch may be on its way. Offers are unsigned, so they must not delay repair for long.
+            let is_offered = supplied.is_some();
+            let may_await_seed = advertiser.is_none() && hole_end == known;
+            let limit = if is_swarming && (is_offered || may_await_seed) {
+                patience
+            } else if is_offered && advertiser.is_none() {
+                swarm_limit.min(2 * RETRY)
+            } else {
+                Duration::ZERO
+            };
+            return if waited < limit { SwarmVerdict::Wait } else { SwarmVerdict::NotSwarmed };
         }
-        return SwarmVerdict::Wait;
-    };
-    if waited < swarm_limit && (is_supplied || now.since(wanted_at) < RETRY) {
-        return SwarmVerdict::Wait;
+        if repair.is_being_answered() && now.since(repair.asked_at()) < patience {
+            return SwarmVerdict::Wait;
+        }
+        let Some(wanted_at) = repair.wanted_at() else {
+            let is_due =
+                waited >= patience || (!is_supplied && (advertiser.is_some() || repair.has_refusals()));
+            if is_due && is_supplied && !self.take_turn_to_doubt(env, now, repair) {
+                repair.limit_wait(now, patience);
+                return SwarmVerdict::Wait;
+            }
+            if is_due
+                && let Some(want) = StreamRange::new(stream.clone(), missing, known).map(Extension::Want)
+            {
+                let members = repair.advertisers().filter(|id| Some(*id) != publisher);
+                for link in members.take(WANT_FANOUT - 1).chain(publisher) {
+                    env.links.send_extension(env.cx, link, &want);
+                }
+                repair.record_want(now);
+            }
+            return SwarmVerdict::Wait;
+        };
+        if waited < swarm_limit && (is_supplied || now.since(wanted_at) < RETRY) {
+            return SwarmVerdict::Wait;
+        }
+        let end = supplied.map_or(known, |next| next.previous().max(missing));
+        let unsupplied = holes.iter().take_while(|(first, _)| *first <= end);
+        let holes = unsupplied.map(|&(first, last)| (first, last.min(end))).collect();
+        SwarmVerdict::Repair { holes, source: advertiser.or(publisher) }
     }
-    let end = supplied.map_or(known, |next| next.previous().max(missing));
-    let unsupplied = holes.iter().take_while(|(first, _)| *first <= end);
-    let holes = unsupplied.map(|&(first, last)| (first, last.min(end))).collect();
-    SwarmVerdict::Repair { holes, source: advertiser.or(publisher) }
+
+    /// Returns whether repair may act on a hole although it is offered.
+    ///
+    /// Either the offer is false, or the stream waits for its turn among many on a slow line. Repairing all of those
+    /// would fill the line, so each neighbor that has advertised such holes is used for one at a time.
+    fn take_turn_to_doubt(&mut self, env: &Env<'_>, now: Time, repair: &Repair) -> bool {
+        let mut advertisers = repair.advertisers().filter_map(|id| env.links.get(id)).peekable();
+        advertisers.peek().is_none()
+            || advertisers.any(|link| self.peers.of_mut(link).pulls.take_doubt_turn(now))
+    }
 }

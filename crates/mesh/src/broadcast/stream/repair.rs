@@ -107,6 +107,11 @@ impl Repair {
         self.since = now;
     }
 
+    /// Counts at most `longest` of the time so far toward that limit.
+    pub(crate) fn limit_wait(&mut self, now: Time, longest: Duration) {
+        self.since = self.since + now.since(self.since).saturating_sub(longest);
+    }
+
     /// Makes the first pull for the missing message avoid the neighbor `link`, by marking that neighbor as
     /// already asked. Has no effect if any neighbor has been asked already.
     pub(crate) fn skip_as_first_choice(&mut self, link: LinkId) {
