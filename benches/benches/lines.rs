@@ -37,6 +37,8 @@ const ROWS: &[&str] = &[
     "members=7,publishers=3",
     "members=7,channels=100,bytes=2000",
     "members=17,channels=100,bytes=2000",
+    "members=7,channels=100,bytes=2000,mbit=1",
+    "members=7,channels=1000,bytes=1000",
     "members=7,rtt=80,loss=1",
     "members=7,mbit=50,up=10",
     "members=7,last_up=1",

@@ -45,6 +45,7 @@ impl Broadcast {
         if flood.batch.is_swarmed() {
             self.seed_own(env, now, &flood, required);
         } else {
+            self.streams.advertise(channel, flood.batch.last());
             self.tree.forward(env, &self.streams, &mut self.chunks, now, &flood, &[]);
         }
         flood
@@ -85,7 +86,7 @@ impl Broadcast {
 
     pub(crate) fn offer(&mut self, env: &mut Env<'_>, now: Time, to: LinkId, ranges: VecDeque<StreamRange>) {
         self.recovery.offer(env, &mut recovery_parts!(self), now, to, ranges);
-        self.seeding.seed(env, &self.streams, now, &mut self.events);
+        self.seeding.seed(env, &mut self.streams, now, &mut self.events);
     }
 
     pub(crate) fn roll_call_peers(

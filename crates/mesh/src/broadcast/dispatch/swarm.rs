@@ -27,13 +27,13 @@ impl Broadcast {
         env.cx.stats.batches_striped += 1;
         self.tree.forward_swarmed(env, &mut self.chunks, now, flood, &[]);
         self.seeding.add(now, flood, required);
-        self.seeding.seed(env, &self.streams, now, &mut self.events);
+        self.seeding.seed(env, &mut self.streams, now, &mut self.events);
     }
 
     /// Handles a neighbor's acknowledgement of this node's messages, which may make room for further seeds.
     pub(crate) fn on_own_acked(&mut self, env: &mut Env<'_>, now: Time, from: LinkId) {
         self.seeding.on_acknowledged(env.links, &self.streams, now, from, None);
-        self.seeding.seed(env, &self.streams, now, &mut self.events);
+        self.seeding.seed(env, &mut self.streams, now, &mut self.events);
     }
 
     pub(crate) fn on_have(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, batches: Vec<StreamRange>) {
@@ -133,7 +133,7 @@ impl Broadcast {
     }
 
     pub(super) fn fill_pipelines(&mut self, env: &mut Env<'_>, now: Time) {
-        self.seeding.seed(env, &self.streams, now, &mut self.events);
+        self.seeding.seed(env, &mut self.streams, now, &mut self.events);
         self.downloads.pull(env, &self.streams, &self.chunks, &self.baseline, now);
     }
 }

@@ -45,7 +45,7 @@ impl Broadcast {
 
     pub(crate) fn serve(&mut self, env: &mut Env<'_>, now: Time, to: LinkId) {
         self.recovery.serve(env, &mut recovery_parts!(self), now, to);
-        self.seeding.seed(env, &self.streams, now, &mut self.events);
+        self.seeding.seed(env, &mut self.streams, now, &mut self.events);
     }
 
     pub(crate) fn serve_chunks(&mut self, env: &mut Env<'_>, now: Time, to: LinkId) {

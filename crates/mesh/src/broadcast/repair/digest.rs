@@ -261,7 +261,7 @@ impl LossRecovery {
                         self.test_neighbor(env, parts, now, link);
                         continue;
                     }
-                    let own = parts.streams.local().sent_between(env.cx, from, until).collect();
+                    let own = parts.streams.local().advertised_between(env.cx, from, until).collect();
                     if Fingerprint::of(parts.streams.positions(env, now, peer, &own, (from, until))) != theirs
                     {
                         let mine =
@@ -273,7 +273,7 @@ impl LossRecovery {
                     self.apply_positions(env, parts, now, link, &positions);
                     let (from, until) = (range.from.as_ref(), range.until.as_ref());
                     if reply && self.may_compare(env, parts.streams, now, link, from, until) {
-                        let own = parts.streams.local().sent_between(env.cx, from, until).collect();
+                        let own = parts.streams.local().advertised_between(env.cx, from, until).collect();
                         let mut mine =
                             collect_positions(parts.streams.positions(env, now, peer, &own, (from, until)));
                         if self.has_legacy_limit(env, parts.streams, now, link) {

@@ -154,7 +154,7 @@ impl LossRecovery {
         let others =
             latest.into_iter().take(TEST_STREAMS_MAX).map(|(_, stream, last)| (stream.clone(), last));
         let ids: Vec<_> = others
-            .chain(parts.streams.local().sent_between(env.cx, None, None).take(TEST_LOCAL_STREAMS_MAX))
+            .chain(parts.streams.local().advertised_between(env.cx, None, None).take(TEST_LOCAL_STREAMS_MAX))
             .collect();
         for (stream, last) in ids {
             if self.send_test_pull(env, parts, now, from, &stream, last) {

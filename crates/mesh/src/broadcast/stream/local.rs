@@ -15,8 +15,11 @@ use crate::time::Time;
 /// The progress of one stream that this node publishes: how far it was sent and committed.
 #[derive(Debug, Default)]
 struct LocalStream {
-    /// The last message that was retained and sent.
+    /// The last message that was retained, and sent or queued as a seed.
     sent: Sequence,
+    /// The position in digests, which leaves out the queued seeds. Every neighbor would pull those from this node, and
+    /// on a slow line the copies would delay all further seeds.
+    advertised: Sequence,
     /// The last message that a custodian has.
     committed: Sequence,
     /// The commit times of the messages.
@@ -36,8 +39,15 @@ impl LocalStreams {
         self.streams.entry(channel.clone()).or_default().sent = last;
     }
 
+    pub(super) fn advertise(&mut self, channel: &ChannelName, through: Sequence) {
+        if let Some(stream) = self.streams.get_mut(channel) {
+            stream.advertised = stream.advertised.max(through);
+        }
+    }
+
     pub(super) fn restart(&mut self, positions: Vec<(ChannelName, Sequence)>) {
-        let restarted = |(channel, sent)| (channel, LocalStream { sent, ..LocalStream::default() });
+        let restarted =
+            |(channel, sent)| (channel, LocalStream { sent, advertised: sent, ..LocalStream::default() });
         self.streams = positions.into_iter().map(restarted).collect();
     }
 
@@ -120,15 +130,15 @@ impl LocalStreams {
         self.streams.iter().map(position).collect()
     }
 
-    /// Returns the last sent message of each stream that this node publishes, in stream order. Only streams
+    /// Returns the advertised position of each stream that this node publishes, in stream order. Only streams
     /// with ids in `from..until` are included.
-    pub(crate) fn sent_between(
+    pub(crate) fn advertised_between(
         &self,
         cx: &Context,
         from: Option<&StreamId>,
         until: Option<&StreamId>,
     ) -> impl Iterator<Item = (StreamId, Sequence)> {
-        self.between(cx, from, until).map(|(channel, local)| (cx.own_stream(channel), local.sent))
+        self.between(cx, from, until).map(|(channel, local)| (cx.own_stream(channel), local.advertised))
     }
 
     /// Returns the number of streams in `from..until`.

@@ -39,6 +39,11 @@ impl StreamTable {
     /// Records the last message that was sent in a local stream.
     pub(crate) fn record_sent(&mut self, channel: &ChannelName, last: Sequence) {
         self.local.set_sent(channel, last);
+    }
+
+    /// Includes a local stream's messages up to `through` in digests.
+    pub(crate) fn advertise(&mut self, channel: &ChannelName, through: Sequence) {
+        self.local.advertise(channel, through);
         self.fingerprint = None;
     }
 
@@ -100,7 +105,7 @@ impl StreamTable {
         {
             return summed.fingerprint;
         }
-        let own = self.local.sent_between(env.cx, None, None).collect();
+        let own = self.local.advertised_between(env.cx, None, None).collect();
         let mut positions = self.positions(env, now, link, &own, (None, None)).peekable();
         let fingerprint = positions.peek().is_some().then(|| Fingerprint::of(positions));
         if link.has_all_channels() {

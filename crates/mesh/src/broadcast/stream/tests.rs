@@ -72,6 +72,7 @@ fn publishing_a_message_changes_the_fingerprint_of_the_stream_positions() {
     let mut streams = StreamTable::new(&lower.cx.config, lower.cx.me.node);
     assert_eq!(fingerprint(&mut streams, &mut lower), None);
     streams.record_sent(&lower.stream(0).channel, seq(1));
+    streams.advertise(&lower.stream(0).channel, seq(1));
     assert!(fingerprint(&mut streams, &mut lower).is_some());
 }
 

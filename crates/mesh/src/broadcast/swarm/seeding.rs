@@ -25,7 +25,7 @@ use crate::time::Time;
 
 /// Number of channels with a queued batch from which others wait before they sign one.
 ///
-/// Digests advertise a batch once it is signed. If it then waited for seconds, every member would pull it from this node.
+/// A channel that waits before it signs gathers a fuller batch, and a new channel gets its turn soon.
 const CHANNELS_MAX: usize = 8;
 
 /// This node's swarmed batches, from their signature until they should have reached all neighbors.
@@ -126,7 +126,7 @@ impl Seeding {
     pub(crate) fn seed(
         &mut self,
         env: &mut Env<'_>,
-        streams: &StreamTable,
+        streams: &mut StreamTable,
         now: Time,
         events: &mut VecDeque<BroadcastEvent>,
     ) {
@@ -171,6 +171,7 @@ impl Seeding {
                 }
                 queued.chunks = 0..0;
             }
+            streams.advertise(&queued.batch.stream().channel, queued.batch.last());
             if queued.chunks.is_empty() {
                 events.push_back(BroadcastEvent::Seeded(queued.batch.stream().channel.clone()));
             } else {

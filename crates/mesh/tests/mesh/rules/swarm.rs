@@ -6,9 +6,9 @@ use bytes::Bytes;
 use peerchannel_mesh::{Config, Event, Input, Interest, LinkLoss};
 use peerchannel_wire::limits::CHUNK_BYTES;
 use peerchannel_wire::{
-    Batch, ChannelName, Chunk, ChunkId, ControlFrame, DataFrame, Epoch, Extension, Features, Flood, Large,
-    NodeId, PeerStatus, Position, Route, Sequence, StreamId, StreamRange, Supply, Tree, TreeProbe,
-    UnsignedBatch,
+    Batch, ChannelName, Chunk, ChunkId, ControlFrame, DataFrame, DigestContent, DigestRange, Epoch,
+    Extension, Features, Flood, Large, NodeId, PeerStatus, Position, Route, Sequence, StreamId, StreamRange,
+    Supply, Tree, TreeProbe, UnsignedBatch,
 };
 
 use crate::stage::{Action, ME, SECOND, Stage, id};
@@ -211,6 +211,49 @@ fn swarm_of_another_channel_delays_only_the_repair_of_a_tail() {
     assert!((5..=6).contains(&seconds_until_chat_is_repaired(2)));
 }
 
+/// Returns a member that lacks the second message of many streams. Neighbor 2 has offered them, and neighbor 3 has them.
+fn member_behind_in_many_streams() -> (Stage, Vec<StreamRange>) {
+    let mut stage = member();
+    let mut holes = Vec::new();
+    for index in 0..100 {
+        let channel = ChannelName::new(&format!("c/{index:02}")).unwrap();
+        let stream = StreamId { channel, ..chat(1, 1).stream().clone() };
+        arrives_in(&mut stage, PUBLISHER, &stream, 1);
+        holes.push(StreamRange::new(stream, Sequence::new(2).unwrap(), Sequence::new(2).unwrap()).unwrap());
+    }
+    for hole in &holes {
+        stage.control(stage.link(2), Extension::Have(vec![hole.clone()]).to_frame());
+        stage.control(stage.link(3), ControlFrame::Announce(vec![hole.clone()]));
+    }
+    assert_eq!(pulled(&stage), [(2, 2)]);
+    (stage, holes)
+}
+
+fn arrives_in(stage: &mut Stage, by: u16, stream: &StreamId, sequence: u64) {
+    let batch = Arc::new(batch(sequence).sign(None));
+    let flood = Flood { stream: stream.clone(), hops: 1, route: Route::OwnTree, batch };
+    stage.input(Input::Data { link: stage.link(by), frame: DataFrame::Flood(flood) });
+}
+
+#[test]
+fn offered_holes_that_wait_for_a_slow_link_are_not_all_repaired() {
+    let (mut stage, holes) = member_behind_in_many_streams();
+    for hole in &holes[..80] {
+        stage.run_for(SECOND / 2);
+        arrives_in(&mut stage, 2, hole.stream(), 2);
+    }
+    let repaired = wanted(&stage).iter().filter(|(neighbor, _)| *neighbor == 3).count();
+    assert!((1..=8).contains(&repaired), "{repaired} holes in 40 s");
+    assert!(!stage.events.iter().any(|event| matches!(event, Event::Gap { .. })));
+}
+
+#[test]
+fn false_offers_of_many_streams_do_not_delay_their_repair() {
+    let (mut stage, holes) = member_behind_in_many_streams();
+    stage.run_for(5 * SECOND);
+    assert_eq!(wanted(&stage).iter().filter(|(neighbor, _)| *neighbor == 3).count(), holes.len());
+}
+
 #[test]
 fn hole_is_pulled_before_a_short_repair_limit_ends() {
     let mut config = Config::default();
@@ -357,6 +400,31 @@ fn congested_publisher_sends_each_batch_to_one_neighbor_that_has_room() {
     stage.control(stage.link(2), Extension::Have(vec![range(ME, 3, 3)]).to_frame());
     assert_eq!(take_pushed(&mut stage), [3]);
     assert_eq!(offered(&stage), []);
+}
+
+/// Returns the publisher's position, as it lists it to a neighbor that asks.
+fn advertised(stage: &mut Stage) -> u64 {
+    stage.log.clear();
+    let content = DigestContent::Positions { positions: Vec::new(), reply: true };
+    stage
+        .control(stage.link(3), ControlFrame::Digest(vec![DigestRange { from: None, until: None, content }]));
+    let listed = listed(stage, |frame| match frame {
+        ControlFrame::Digest(ranges) => match &ranges[0].content {
+            DigestContent::Positions { positions, .. } => vec![range(ME, 1, positions[0].contiguous.get())],
+            DigestContent::Fingerprint(_) => Vec::new(),
+        },
+        _ => Vec::new(),
+    });
+    listed.last().unwrap().1
+}
+
+#[test]
+fn publisher_advertises_a_batch_only_when_it_has_seeded_it() {
+    let mut stage = congested_publisher(Features::SUPPORTED);
+    assert_eq!(stage.node.stats().batches_sent, 4);
+    assert_eq!(advertised(&mut stage), 3);
+    stage.control(stage.link(2), Extension::Have(vec![range(ME, 3, 3)]).to_frame());
+    assert_eq!(advertised(&mut stage), 4);
 }
 
 #[test]
