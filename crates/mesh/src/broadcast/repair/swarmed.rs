@@ -18,6 +18,10 @@ use crate::time::Time;
 /// Maximum number of neighbors that are asked for offers of a hole. A few can fill a downlink.
 const WANT_FANOUT: usize = 4;
 
+/// Number of repair limits for which an offered hole may wait for its turn. By default that is 5 min, in which a line of
+/// 1 Mbit/s carries over half of retention.
+const PAUSED_LIMITS_MAX: u32 = 10;
+
 /// What repair does about the holes of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum SwarmVerdict {
@@ -48,9 +52,12 @@ impl LossRecovery {
         let supplied = parts.downloads.next_supplied(inbound, stream, missing);
         let is_supplied = supplied == Some(missing);
         let is_swarming = parts.downloads.is_swarming(now, stream.origin);
-        // Behind many streams, the first swarmed batch of this one may be long in coming.
-        let is_swarmed = inbound.flow().is_swarmed(missing) || (is_supplied && is_swarming);
+        let is_proven = inbound.flow().is_swarmed(missing);
         let Some(repair) = inbound.repair_mut() else { return SwarmVerdict::NotSwarmed };
+        let is_want_answered = repair.wanted_at().is_some_and(|wanted_at| now.since(wanted_at) >= RETRY);
+        // Behind many streams, the first swarmed batch of this one may be long in coming. An offer is unsigned, so it
+        // counts only until the hole has had its turn.
+        let is_swarmed = is_proven || (is_supplied && is_swarming && !is_want_answered);
         let waited = now.since(repair.since());
         // The first half of the repair limit is for the swarm, and the second for pulls, in case the offers are false.
         let swarm_limit = env.cx.config.repair_limit / 2;
@@ -74,11 +81,11 @@ impl LossRecovery {
         if repair.is_being_answered() && now.since(repair.asked_at()) < patience {
             return SwarmVerdict::Wait;
         }
-        let Some(wanted_at) = repair.wanted_at() else {
+        if repair.wanted_at().is_none() {
             let is_due =
                 waited >= patience || (!is_supplied && (advertiser.is_some() || repair.has_refusals()));
             if is_due && is_supplied && !self.take_turn_to_doubt(env, now, repair) {
-                repair.limit_wait(now, patience);
+                repair.pause_after(now, patience);
                 return SwarmVerdict::Wait;
             }
             if is_due
@@ -91,8 +98,8 @@ impl LossRecovery {
                 repair.record_want(now);
             }
             return SwarmVerdict::Wait;
-        };
-        if waited < swarm_limit && (is_supplied || now.since(wanted_at) < RETRY) {
+        }
+        if waited < swarm_limit && (is_supplied || !is_want_answered) {
             return SwarmVerdict::Wait;
         }
         let end = supplied.map_or(known, |next| next.previous().max(missing));
@@ -106,6 +113,9 @@ impl LossRecovery {
     /// Either the offer is false, or the stream waits for its turn among many on a slow line. Repairing all of those
     /// would fill the line, so each neighbor that has advertised such holes is used for one at a time.
     fn take_turn_to_doubt(&mut self, env: &Env<'_>, now: Time, repair: &Repair) -> bool {
+        if repair.paused() >= env.cx.config.repair_limit.saturating_mul(PAUSED_LIMITS_MAX) {
+            return true;
+        }
         let mut advertisers = repair.advertisers().filter_map(|id| env.links.get(id)).peekable();
         advertisers.peek().is_none()
             || advertisers.any(|link| self.peers.of_mut(link).pulls.take_doubt_turn(now))

@@ -30,6 +30,8 @@ pub(crate) struct Repair {
     missing: Sequence,
     /// When the repair began, or last made progress.
     since: Time,
+    /// The time since then that does not count toward the repair limit.
+    paused: Duration,
     /// The neighbor that was asked last.
     asked: Option<LinkId>,
     /// When the last pull was sent, or the repair last made progress.
@@ -63,6 +65,7 @@ impl Repair {
         Self {
             missing,
             since: now,
+            paused: Duration::ZERO,
             asked: None,
             asked_at: now,
             asked_to: Sequence::ZERO,
@@ -108,8 +111,10 @@ impl Repair {
     }
 
     /// Counts at most `longest` of the time so far toward that limit.
-    pub(crate) fn limit_wait(&mut self, now: Time, longest: Duration) {
-        self.since = self.since + now.since(self.since).saturating_sub(longest);
+    pub(crate) fn pause_after(&mut self, now: Time, longest: Duration) {
+        let excess = now.since(self.since).saturating_sub(longest);
+        self.since = self.since + excess;
+        self.paused += excess;
     }
 
     /// Makes the first pull for the missing message avoid the neighbor `link`, by marking that neighbor as
@@ -252,6 +257,10 @@ impl Repair {
 
     pub(crate) const fn since(&self) -> Time {
         self.since
+    }
+
+    pub(crate) const fn paused(&self) -> Duration {
+        self.paused
     }
 
     pub(crate) const fn asked(&self) -> Option<LinkId> {
