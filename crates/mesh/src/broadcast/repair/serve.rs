@@ -110,7 +110,10 @@ impl LossRecovery {
             if let Some(rest) = rest
                 && let Some(link) = env.links.get(to)
             {
-                self.peers.of_mut(link).serving.push_front(rest);
+                // Streams take turns, since one that waited for all others would be pulled again elsewhere.
+                let serving = &mut self.peers.of_mut(link).serving;
+                let later = serving.iter().position(|waiting| waiting.stream() == rest.stream());
+                serving.insert(later.unwrap_or(serving.len()), rest);
             }
         }
     }

@@ -58,9 +58,7 @@ fn batch(sequence: u64) -> UnsignedBatch {
 }
 
 fn send(stage: &mut Stage, by: u16, publisher: u16, batch: UnsignedBatch) {
-    let stream = range(id(publisher), 1, 1).stream().clone();
-    let flood = Flood { stream, hops: 1, route: Route::OwnTree, batch: Arc::new(batch.sign(None)) };
-    stage.input(Input::Data { link: stage.link(by), frame: DataFrame::Flood(flood) });
+    send_in(stage, by, range(id(publisher), 1, 1).stream(), batch);
 }
 
 fn offer(stage: &mut Stage, by: u16, sequences: &[u64]) {
@@ -211,16 +209,22 @@ fn swarm_of_another_channel_delays_only_the_repair_of_a_tail() {
     assert!((5..=6).contains(&seconds_until_chat_is_repaired(2)));
 }
 
-/// Returns a member that lacks the second message of many streams. Neighbor 2 has offered them, and neighbor 3 has them.
-fn member_behind_in_many_streams() -> (Stage, Vec<StreamRange>) {
-    let mut stage = member();
+/// Delivers the first message of a hundred swarmed streams, and returns the ranges of their second.
+fn open_holes(stage: &mut Stage) -> Vec<StreamRange> {
     let mut holes = Vec::new();
     for index in 0..100 {
         let channel = ChannelName::new(&format!("c/{index:02}")).unwrap();
         let stream = StreamId { channel, ..chat(1, 1).stream().clone() };
-        arrives_in(&mut stage, PUBLISHER, &stream, 1);
+        arrives_in(stage, PUBLISHER, &stream, 1);
         holes.push(StreamRange::new(stream, Sequence::new(2).unwrap(), Sequence::new(2).unwrap()).unwrap());
     }
+    holes
+}
+
+/// Returns a member that lacks the second message of many streams. Neighbor 2 has offered them, and neighbor 3 has them.
+fn member_behind_in_many_streams() -> (Stage, Vec<StreamRange>) {
+    let mut stage = member();
+    let holes = open_holes(&mut stage);
     for hole in &holes {
         stage.control(stage.link(2), Extension::Have(vec![hole.clone()]).to_frame());
         stage.control(stage.link(3), ControlFrame::Announce(vec![hole.clone()]));
@@ -230,7 +234,11 @@ fn member_behind_in_many_streams() -> (Stage, Vec<StreamRange>) {
 }
 
 fn arrives_in(stage: &mut Stage, by: u16, stream: &StreamId, sequence: u64) {
-    let batch = Arc::new(batch(sequence).sign(None));
+    send_in(stage, by, stream, batch(sequence));
+}
+
+fn send_in(stage: &mut Stage, by: u16, stream: &StreamId, batch: UnsignedBatch) {
+    let batch = Arc::new(batch.sign(None));
     let flood = Flood { stream: stream.clone(), hops: 1, route: Route::OwnTree, batch };
     stage.input(Input::Data { link: stage.link(by), frame: DataFrame::Flood(flood) });
 }
@@ -248,10 +256,63 @@ fn offered_holes_that_wait_for_a_slow_link_are_not_all_repaired() {
 }
 
 #[test]
-fn false_offers_of_many_streams_do_not_delay_their_repair() {
+fn offers_of_a_silent_neighbor_do_not_delay_the_repair_of_many_streams() {
     let (mut stage, holes) = member_behind_in_many_streams();
     stage.run_for(5 * SECOND);
     assert_eq!(wanted(&stage).iter().filter(|(neighbor, _)| *neighbor == 3).count(), holes.len());
+}
+
+/// Lets neighbor 2 refuse and offer `holes` again twice a second, so that it never stalls, while the publisher swarms.
+fn repeat_false_offers(stage: &mut Stage, holes: &[StreamRange], seconds: u64) {
+    for step in 0..2 * seconds {
+        arrives(stage, PUBLISHER, step + 2);
+        for hole in holes {
+            stage.control(stage.link(2), ControlFrame::Gone(vec![hole.clone()]));
+            stage.control(stage.link(2), Extension::Have(vec![hole.clone()]).to_frame());
+        }
+        stage.run_for(SECOND / 2);
+    }
+}
+
+#[test]
+fn false_offer_delays_the_repair_of_a_pushed_stream_only_once() {
+    let mut stage = member();
+    chat_arrives(&mut stage, 1);
+    stage.control(stage.link(3), ControlFrame::Announce(vec![chat(1, 9)]));
+    repeat_false_offers(&mut stage, &[chat(2, 2)], 8);
+    assert!(pulled(&stage).iter().any(|(neighbor, sequence)| *neighbor != 2 && *sequence == 9));
+}
+
+#[test]
+fn false_offers_postpone_a_gap_only_for_a_limited_time() {
+    let mut config = Config::default();
+    config.repair_limit = 3 * SECOND;
+    let mut stage = mesh(config, Features::SUPPORTED);
+    arrives(&mut stage, PUBLISHER, 1);
+    let holes = open_holes(&mut stage);
+    for hole in &holes {
+        arrives_in(&mut stage, PUBLISHER, hole.stream(), 3);
+        stage.control(stage.link(2), ControlFrame::Announce(vec![hole.clone()]));
+    }
+    repeat_false_offers(&mut stage, &holes, 40);
+    assert_eq!(stage.events.iter().filter(|event| matches!(event, Event::Gap { .. })).count(), holes.len());
+}
+
+#[test]
+fn pulled_ranges_of_several_streams_take_turns() {
+    let mut stage = member();
+    // The routes tell the streams apart.
+    let pulls = [(chat(1, 2), Route::OwnTree), (range(id(2), 1, 2), Route::AllLinks)];
+    for (range, route) in &pulls {
+        for sequence in 1..=2 {
+            let batch = Arc::new(batch(sequence).in_swarm(false).sign(None));
+            let flood = Flood { stream: range.stream().clone(), hops: 1, route: *route, batch };
+            stage.input(Input::Data { link: stage.link(2), frame: DataFrame::Flood(flood) });
+        }
+    }
+    stage.pushed.clear();
+    stage.control(stage.link(3), ControlFrame::Pull(pulls.map(|(range, _)| range).into()));
+    assert_eq!(stage.pushed, [(3, Route::OwnTree), (3, Route::AllLinks)].repeat(2));
 }
 
 #[test]
