@@ -28,8 +28,8 @@ const RECORD_OVERHEAD: usize = 256;
 /// Time after which a listener counts as stopped if the mesh does not know it. Its clients can reconnect meanwhile.
 const UNKNOWN_GRACE_MS: u64 = 15_000;
 
-/// How long after a failure further ones are expected, if this listener is the one that is cut off. It exceeds the
-/// interval of keep-alives, by which the times of their detection differ.
+/// How long after a failure, or a return, further ones are expected, if this listener is the one that is cut off. It
+/// exceeds the interval of keep-alives, by which the times of their detection differ.
 const FAILURE_SPREAD_MS: u64 = 5000;
 
 /// How long a failed listener counts against the majority.
@@ -82,6 +82,8 @@ struct RunState {
     /// Whether this listener has seen it alive, and no new run has replaced it since.
     counts: bool,
     has_failed: bool,
+    /// When it was last found alive after a failure.
+    returned_ms: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -321,6 +323,9 @@ impl Directory {
                 }
                 _ => Liveness::Unknown,
             };
+            if state.has_failed && liveness == Liveness::Alive {
+                state.returned_ms = Some(now.ms);
+            }
             state.has_failed =
                 liveness == Liveness::Failed || (state.has_failed && liveness == Liveness::Unknown);
             state.stopped_ms = match liveness {
@@ -420,10 +425,11 @@ impl Directory {
         let is_recent = |state: &RunState| state.stopped_ms.is_some_and(|ms| now.ms < ms + FAILURE_COUNTS_MS);
         let failed =
             self.runs.values().filter(|state| state.counts && state.has_failed && is_recent(state)).count();
-        let has_just_failed = |state: &RunState| {
-            state.has_failed && state.stopped_ms.is_some_and(|ms| now.ms < ms + FAILURE_SPREAD_MS)
+        let has_just_changed = |state: &RunState| {
+            let changed_ms = if state.has_failed { state.stopped_ms } else { state.returned_ms };
+            changed_ms.is_some_and(|ms| now.ms < ms + FAILURE_SPREAD_MS)
         };
-        if live().next().is_some() && self.runs.values().any(has_just_failed) {
+        if live().next().is_some() && self.runs.values().any(has_just_changed) {
             return false;
         }
         live().all(|run| self.own < run) && live().count() + 1 >= failed
@@ -469,13 +475,15 @@ fn shares_of(session: &SessionRecord) -> impl Iterator<Item = (&str, u64)> {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use mqtt_proto::QosPid;
     use mqtt_proto::v5::Packet;
 
     use super::*;
 
-    /// Returns the number of wills that run 1 publishes, if runs 2 and 3 fail in these seconds. Run 2 has one will.
-    fn published_wills(failures_s: [u64; 2]) -> usize {
+    /// Returns the number of wills that run 1 publishes, if runs 2 and 3 are failed in these seconds. Run 2 has one will.
+    fn published_wills(failures_s: &[Range<u64>; 2]) -> usize {
         let mut directory = Directory::new(1);
         let mut cx = Context::default();
         let mut write =
@@ -492,7 +500,11 @@ mod tests {
         for second in 0..30 {
             cx.now.ms = 1000 * second;
             let liveness = |node: &[u8]| {
-                if second >= failures_s[usize::from(node[0])] { Liveness::Failed } else { Liveness::Alive }
+                if failures_s[usize::from(node[0])].contains(&second) {
+                    Liveness::Failed
+                } else {
+                    Liveness::Alive
+                }
             };
             directory.review(cx.now, &ListenerRecord::default(), liveness);
             count += directory.clean_up(&mut cx).len();
@@ -502,7 +514,13 @@ mod tests {
 
     #[test]
     fn isolated_listener_publishes_no_will_although_it_notices_the_failures_in_turn() {
-        assert_eq!(published_wills([10, 13]), 0);
-        assert_eq!(published_wills([10, u64::MAX]), 1);
+        assert_eq!(published_wills(&[10..30, 13..30]), 0);
+        assert_eq!(published_wills(&[10..30, 0..0]), 1);
+    }
+
+    #[test]
+    fn reconnected_listener_publishes_no_will_although_it_finds_the_others_in_turn() {
+        assert_eq!(published_wills(&[10..22, 10..20]), 0);
+        assert_eq!(published_wills(&[10..30, 10..20]), 1);
     }
 }
