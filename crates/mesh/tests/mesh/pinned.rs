@@ -23,10 +23,10 @@ const STEPS: usize = 400;
 
 /// The pinned runs, each as (seed, number of nodes, expected transcript hash).
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0xf443675017113ca7),
-    (2, 14, 0x804e7b53caa423de),
-    (3, 20, 0x42994b05298200ed),
-    (4, 32, 0xd922dac8324ff8e1),
+    (1, 5, 0xf443_6750_1711_3ca7),
+    (2, 14, 0x804e_7b53_caa4_23de),
+    (3, 20, 0xe916_71f9_2935_0292),
+    (4, 32, 0x6f27_3766_6ad9_550b),
 ];
 
 #[test]

@@ -50,12 +50,11 @@ const LISTED_MAX: usize = 64;
 /// differ.
 const PARTS: usize = 16;
 
-/// Number of streams above which digests are rate limited. The minimum interval between digests on a link is
-/// then [`PAUSE_PER_STREAM`] times the number of streams.
+/// Number of streams above which a comparison of all of them is too slow to wait for.
 const MANY_STREAMS: usize = 256;
 
-/// Time that each stream adds to the digest interval, if there are more than [`MANY_STREAMS`]. This keeps the
-/// share of time spent on comparisons about constant.
+/// Time that each stream adds to the pause between digests. This keeps the share of time spent on comparisons about
+/// constant.
 const PAUSE_PER_STREAM: Duration = Duration::from_micros(500);
 
 /// Upper bound on the pause that this node enforces between two digests on a link. The pause grows with the
@@ -164,9 +163,7 @@ impl LossRecovery {
         now: Time,
         id: LinkId,
     ) {
-        let streams = parts.streams.len() + parts.streams.local().len();
-        let counted = if streams > MANY_STREAMS { u32::try_from(streams).unwrap_or(u32::MAX) } else { 0 };
-        let least_pause = (PAUSE_PER_STREAM * counted).min(PAUSE_MAX);
+        let least_pause = least_pause(parts.streams.len() + parts.streams.local().len());
         let round = digest_round(env.links).max(least_pause * 2);
         let active = now.since(self.active) <= ACTIVE_WINDOW;
         let Some(link) = env.links.get(id).filter(|l| l.carries_floods()) else { return };
@@ -358,6 +355,17 @@ impl LossRecovery {
             }
         }
     }
+}
+
+/// Returns the minimum interval between two digests on a link.
+///
+/// The repair of each stream may ask for one. With many streams, their lists would fill a slow line and starve the
+/// messages, which have a lower priority.
+fn least_pause(streams: usize) -> Duration {
+    if streams <= LISTED_MAX {
+        return Duration::ZERO;
+    }
+    (PAUSE_PER_STREAM * u32::try_from(streams).unwrap_or(u32::MAX)).clamp(DIGEST_INTERVAL, PAUSE_MAX)
 }
 
 const fn digest_interval_max(link: &Link) -> Duration {

@@ -22,6 +22,9 @@ use crate::input::LinkId;
 use crate::links::{Links, PerLink};
 use crate::time::Time;
 
+/// Time for which a publisher counts as swarming while none of the pulled pieces arrives: the default repair limit.
+const BLOCKED_MAX: Duration = Duration::from_secs(30);
+
 /// The offers of all neighbors, and the pieces that this node is pulling from them.
 #[derive(Debug, Default)]
 pub(crate) struct Downloads {
@@ -196,7 +199,7 @@ impl Downloads {
     }
 
     /// Returns the first message from `missing` on that the swarm will deliver: one that is being pulled, or is offered by a
-    /// link that has not stalled.
+    /// link that has not stalled by its own fault.
     pub(crate) fn next_supplied(
         &self,
         inbound: &Inbound,
@@ -204,7 +207,8 @@ impl Downloads {
         missing: Sequence,
     ) -> Option<Sequence> {
         let pulled = self.expected(stream).map(|piece| &piece.batch).filter(|batch| batch.last() >= missing);
-        let working = self.sources.values().filter(|source| !source.pipeline.is_stalled());
+        let is_line_blocked = self.is_line_blocked();
+        let working = self.sources.values().filter(|source| is_line_blocked || !source.pipeline.is_stalled());
         let offered = working.filter_map(|source| {
             let (first, _) = source.offers.of_stream(stream)?.iter().find(|(first, offer)| {
                 offer.is_batch_open() && offer.last() >= missing && lacks(inbound, **first, offer.last())
@@ -214,15 +218,27 @@ impl Downloads {
         pulled.map(StreamRange::first).chain(offered).min().map(|first| first.max(missing))
     }
 
+    /// Returns whether several links have stalled at once. The cause is then this node's line, as when a burst of offers
+    /// fills it, and repair would only add to that.
+    fn is_line_blocked(&self) -> bool {
+        self.sources.values().filter(|source| source.pipeline.is_stalled()).count() >= 2
+    }
+
+    /// Returns whether pieces are expected on several links.
+    fn is_pulling_widely(&self) -> bool {
+        self.sources.values().filter(|source| !source.pipeline.is_empty()).count() >= 2
+    }
+
     /// Returns the time that pieces currently spend in the pipelines, which other messages may be late by.
     pub(crate) fn queue_time(&self) -> Duration {
         let is_pulling = self.sources.values().any(|source| !source.pipeline.is_empty());
         if is_pulling { self.latency.smoothed() } else { Duration::ZERO }
     }
 
-    /// Returns whether a publisher's swarmed batches are arriving, in any of its channels.
+    /// Returns whether a publisher's swarmed batches are arriving in any of its channels, or were until the line blocked.
     pub(crate) fn is_swarming(&self, now: Time, publisher: NodeId) -> bool {
-        self.publishers.get(&publisher).is_some_and(|last| now.since(*last) < self.latency.timeout())
+        let last = self.publishers.get(&publisher);
+        last.is_some_and(|last| now.since(*last) < self.latency.timeout() || self.is_pulling_widely())
     }
 
     /// Returns whether any neighbor has offered any part of a large message.
@@ -242,7 +258,8 @@ impl Downloads {
 
     /// Frees the offers that idle links still hold, and forgets idle publishers.
     pub(crate) fn expire(&mut self, streams: &StreamTable, now: Time) {
-        self.publishers.retain(|_, last| now.since(*last) < self.latency.timeout());
+        let lifetime = if self.is_pulling_widely() { BLOCKED_MAX } else { self.latency.timeout() };
+        self.publishers.retain(|_, last| now.since(*last) < lifetime);
         for source in self.sources.values_mut() {
             source.offers.drop_outdated(streams);
         }

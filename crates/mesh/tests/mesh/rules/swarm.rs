@@ -262,6 +262,25 @@ fn offers_of_a_silent_neighbor_do_not_delay_the_repair_of_many_streams() {
     assert_eq!(wanted(&stage).iter().filter(|(neighbor, _)| *neighbor == 3).count(), holes.len());
 }
 
+#[test]
+fn offers_still_count_when_several_links_stall_at_once() {
+    let (mut stage, holes) = member_behind_in_many_streams();
+    for hole in &holes {
+        stage.control(stage.link(3), Extension::Have(vec![hole.clone()]).to_frame());
+    }
+    stage.run_for(10 * SECOND);
+    let pulls = pulled(&stage).len();
+    assert!(pulls < holes.len() / 10, "{pulls} pulls");
+}
+
+#[test]
+fn repairs_of_many_streams_share_one_digest_a_second() {
+    let (mut stage, _) = member_behind_in_many_streams();
+    stage.run_for(20 * SECOND);
+    let digests = stage.sent(3, |frame| matches!(frame, ControlFrame::Digest(_))).len();
+    assert!((1..=21).contains(&digests), "{digests} digests");
+}
+
 /// Lets neighbor 2 refuse and offer `holes` again twice a second, so that it never stalls, while the publisher swarms.
 fn repeat_false_offers(stage: &mut Stage, holes: &[StreamRange], seconds: u64) {
     for step in 0..2 * seconds {
