@@ -184,7 +184,7 @@ fn chat_arrives(stage: &mut Stage, sequence: u64) {
 
 /// Returns how many seconds a member waits to pull the second message of a chat while the publisher swarms another
 /// channel. Only the publisher advertises the chat, through the message `last`, and it pushes any after the second.
-fn seconds_until_chat_is_repaired(last: u64) -> u64 {
+fn seconds_until_chat_is_repaired(last: u64) -> Option<u64> {
     let mut stage = member();
     chat_arrives(&mut stage, 1);
     stage.control(stage.link(PUBLISHER), ControlFrame::Announce(vec![chat(1, last)]));
@@ -197,16 +197,16 @@ fn seconds_until_chat_is_repaired(last: u64) -> u64 {
             stage.run_for(SECOND / 2);
         }
         if pulled(&stage).contains(&(PUBLISHER, 2)) {
-            return second;
+            return Some(second);
         }
     }
-    panic!("the message is never pulled");
+    None
 }
 
 #[test]
 fn swarm_of_another_channel_delays_only_the_repair_of_a_tail() {
-    assert_eq!(seconds_until_chat_is_repaired(3), 1);
-    assert!((5..=6).contains(&seconds_until_chat_is_repaired(2)));
+    assert_eq!(seconds_until_chat_is_repaired(3), Some(1));
+    assert!(matches!(seconds_until_chat_is_repaired(2), Some(5..=6)));
 }
 
 /// Delivers the first message of a hundred swarmed streams, and returns the ranges of their second.
