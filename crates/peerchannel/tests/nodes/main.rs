@@ -28,6 +28,7 @@ mod port;
 mod presence;
 mod requests;
 mod resolvers;
+mod seeded;
 mod selective;
 mod shutdown;
 mod spellings;
