@@ -58,9 +58,14 @@ impl LossRecovery {
         // Behind many streams, the first swarmed batch of this one may be long in coming. An offer is unsigned, so it
         // counts only until the hole has had its turn.
         let is_swarmed = is_proven || (is_supplied && is_swarming && !is_want_answered);
-        let waited = now.since(repair.since());
         // The first half of the repair limit is for the swarm, and the second for pulls, in case the offers are false.
         let swarm_limit = env.cx.config.repair_limit / 2;
+        let may_pause = repair.paused() < env.cx.config.repair_limit.saturating_mul(PAUSED_LIMITS_MAX);
+        // The answers to those pulls wait for the line too, while the publisher's other batches fill it.
+        if may_pause && is_supplied && is_swarming {
+            repair.pause_after(now, swarm_limit);
+        }
+        let waited = now.since(repair.since());
         // The publisher's position includes the batches that are still spreading.
         let publisher = env.links.up_to(stream.origin).map(|link| link.id);
         let advertiser = repair.advertisers().find(|id| Some(*id) != publisher);
@@ -84,7 +89,7 @@ impl LossRecovery {
         if repair.wanted_at().is_none() {
             let is_due =
                 waited >= patience || (!is_supplied && (advertiser.is_some() || repair.has_refusals()));
-            if is_due && is_supplied && !self.take_turn_to_doubt(env, now, repair) {
+            if is_due && is_supplied && may_pause && !self.take_turn_to_doubt(env, now, repair) {
                 repair.pause_after(now, patience);
                 return SwarmVerdict::Wait;
             }
@@ -113,9 +118,6 @@ impl LossRecovery {
     /// Either the offer is false, or the stream waits for its turn among many on a slow line. Repairing all of those
     /// would fill the line, so each neighbor that has advertised such holes is used for one at a time.
     fn take_turn_to_doubt(&mut self, env: &Env<'_>, now: Time, repair: &Repair) -> bool {
-        if repair.paused() >= env.cx.config.repair_limit.saturating_mul(PAUSED_LIMITS_MAX) {
-            return true;
-        }
         let mut advertisers = repair.advertisers().filter_map(|id| env.links.get(id)).peekable();
         advertisers.peek().is_none()
             || advertisers.any(|link| self.peers.of_mut(link).pulls.take_doubt_turn(now))

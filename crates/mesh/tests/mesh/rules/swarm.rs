@@ -256,6 +256,19 @@ fn offered_holes_that_wait_for_a_slow_link_are_not_all_repaired() {
 }
 
 #[test]
+fn offered_holes_do_not_time_out_while_their_pulls_wait_behind_other_batches() {
+    let (mut stage, holes) = member_behind_in_many_streams();
+    for hole in &holes {
+        arrives_in(&mut stage, PUBLISHER, hole.stream(), 3);
+    }
+    for hole in &holes {
+        stage.run_for(SECOND / 2);
+        arrives_in(&mut stage, 2, hole.stream(), 2);
+    }
+    assert!(!stage.events.iter().any(|event| matches!(event, Event::Gap { .. })));
+}
+
+#[test]
 fn offers_of_a_silent_neighbor_do_not_delay_the_repair_of_many_streams() {
     let (mut stage, holes) = member_behind_in_many_streams();
     stage.run_for(5 * SECOND);
