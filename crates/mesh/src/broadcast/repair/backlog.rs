@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::StreamId;
+use peerchannel_wire::StreamRange;
 use peerchannel_wire::limits::BATCH_BYTES_MAX;
 
 use super::detect::REPAIR_MAX;
@@ -35,7 +35,7 @@ pub(super) struct Backlog {
 #[derive(Debug)]
 struct Trial {
     link: LinkId,
-    stream: StreamId,
+    message: StreamRange,
     asked_at: Time,
 }
 
@@ -124,13 +124,19 @@ impl Backlog {
         is_outperformed
     }
 
-    pub(super) fn begin_trial(&mut self, now: Time, link: LinkId, stream: &StreamId) {
-        self.trial = Some(Trial { link, stream: stream.clone(), asked_at: now });
+    pub(super) fn begin_trial(&mut self, now: Time, link: LinkId, message: StreamRange) {
+        self.trial = Some(Trial { link, message, asked_at: now });
     }
 
-    /// Ends the trial if an answer about `stream` on `link` belongs to it, and returns when it began.
-    pub(super) fn end_trial(&mut self, link: LinkId, stream: &StreamId) -> Option<Time> {
-        self.trial.take_if(|trial| trial.link == link && trial.stream == *stream).map(|trial| trial.asked_at)
+    /// Ends the trial if an `answer` on `link` covers its message, and returns when it began. Other messages may answer an
+    /// earlier pull, and would make the link seem fast.
+    pub(super) fn end_trial(&mut self, link: LinkId, answer: &StreamRange) -> Option<Time> {
+        let is_answered = |Trial { link: asked, message, .. }: &mut Trial| {
+            *asked == link
+                && message.stream() == answer.stream()
+                && (answer.first()..=answer.last()).contains(&message.first())
+        };
+        self.trial.take_if(is_answered).map(|trial| trial.asked_at)
     }
 
     pub(super) fn trial_link(&self) -> Option<LinkId> {
@@ -145,11 +151,26 @@ impl Backlog {
 
 #[cfg(test)]
 mod tests {
+    use peerchannel_wire::Sequence;
+
     use super::*;
     use crate::broadcast::env::tests::Lower;
 
     fn at(ms: u64) -> Time {
         Time::ZERO + Duration::from_millis(ms)
+    }
+
+    fn message(number: u64) -> StreamRange {
+        let sequence = Sequence::new(number).unwrap();
+        StreamRange::new(Lower::new().stream(1), sequence, sequence).unwrap()
+    }
+
+    #[test]
+    fn answer_to_an_earlier_pull_does_not_end_a_speed_test() {
+        let mut backlog = Backlog::new(at(0), at(250));
+        backlog.begin_trial(at(250), LinkId(1), message(2));
+        assert_eq!(backlog.end_trial(LinkId(1), &message(1)), None);
+        assert_eq!(backlog.end_trial(LinkId(1), &message(2)), Some(at(250)));
     }
 
     #[test]
@@ -202,12 +223,11 @@ mod tests {
 
     #[test]
     fn next_speed_test_of_a_neighbor_is_delayed_unless_the_parent_has_stalled() {
-        let stream = Lower::new().stream(1);
         let mut backlog = Backlog::new(at(0), at(250));
         assert!(!backlog.take_trial_turn(at(249)) && backlog.take_trial_turn(at(250)));
-        backlog.begin_trial(at(250), LinkId(1), &stream);
+        backlog.begin_trial(at(250), LinkId(1), message(1));
         assert!(backlog.take_trial_turn(at(500)), "the parent has stalled");
-        backlog.begin_trial(at(500), LinkId(2), &stream);
+        backlog.begin_trial(at(500), LinkId(2), message(1));
         backlog.note_late_batch(at(550), 1000);
         let due = (6..200).map(|n| n * 100).find(|ms| backlog.take_trial_turn(at(*ms)));
         assert!(due.is_some_and(|ms| at(ms) >= at(500) + SERVE_TIMEOUT), "{due:?}");

@@ -119,7 +119,7 @@ impl LossRecovery {
                     self.detect_loss(env, parts, now, &key.0);
                 }
             }
-            if self.on_trial_refused(env, parts, now, from, range.stream()) {
+            if self.on_trial_refused(env, parts, now, from, range) {
                 continue;
             }
             let Some(inbound) = parts.streams.get_mut(range.stream()) else { continue };

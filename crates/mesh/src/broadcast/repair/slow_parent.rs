@@ -123,7 +123,7 @@ impl LossRecovery {
         if let (Some(next), Some(request)) = (next, StreamRange::new(stream.clone(), missing, missing))
             && backlog.take_trial_turn(now)
         {
-            backlog.begin_trial(now, next, stream);
+            backlog.begin_trial(now, next, request.clone());
             env.cx.send_control(next, ControlFrame::Pull(vec![request]));
         }
     }
@@ -148,7 +148,8 @@ impl LossRecovery {
             if is_duplicate {
                 backlog.note_duplicate(now);
             }
-            if let Some(asked_at) = backlog.end_trial(from, stream) {
+            let messages = StreamRange::new(stream.clone(), flood.batch.first(), flood.batch.last());
+            if let Some(asked_at) = messages.and_then(|messages| backlog.end_trial(from, &messages)) {
                 if backlog.is_outperformed(now, bytes, now.since(asked_at).saturating_sub(link.rtt)) {
                     self.peers.of_mut(parent).backlog = None;
                     replace_parent(env, parts, now, from, stream, flood.batch.last());
@@ -184,12 +185,13 @@ impl LossRecovery {
         parts: &mut RecoveryParts<'_>,
         now: Time,
         from: LinkId,
-        stream: &StreamId,
+        refused: &StreamRange,
     ) -> bool {
+        let stream = refused.stream();
         let parent = supplier(env, parts, stream);
         let Some(parent) = parent.and_then(|id| env.links.get(id)) else { return false };
         let backlog = &mut self.peers.of_mut(parent).backlog;
-        if backlog.as_mut().and_then(|backlog| backlog.end_trial(from, stream)).is_none() {
+        if backlog.as_mut().and_then(|backlog| backlog.end_trial(from, refused)).is_none() {
             return false;
         }
         if backlog.take_if(|backlog| backlog.is_stalled()).is_some() {

@@ -34,8 +34,8 @@ const OVERDUE: Duration = Duration::from_secs(2);
 pub(crate) struct Flow {
     /// When the last new message arrived.
     last_arrival: Time,
-    /// Average bytes of payload and attributes per message in the last batch.
-    message_bytes: u64,
+    /// Average bytes of payload and attributes per message in the last batch, if any has arrived.
+    message_bytes: Option<u64>,
     /// The latest range of consecutive messages that this node's tree parent only announced, instead of
     /// pushing them.
     announced: Option<(Sequence, Sequence)>,
@@ -64,7 +64,7 @@ impl Flow {
     /// Records that a batch with new messages arrived.
     pub(crate) fn note_new_messages(&mut self, now: Time, batch: &Batch) {
         self.last_arrival = now;
-        self.message_bytes = (batch.content_bytes() / batch.count().max(1)) as u64;
+        self.message_bytes = Some((batch.content_bytes() / batch.count().max(1)) as u64);
     }
 
     /// Records that an authentic batch has arrived, even if this node has to drop it for lack of memory.
@@ -207,7 +207,7 @@ impl Flow {
     ) {
         let is_queue = |(first, last): &mut (Sequence, Sequence)| {
             let messages = last.get() - first.get() + 1;
-            let bytes = messages.saturating_mul(self.message_bytes);
+            let bytes = messages.saturating_mul(self.message_bytes.unwrap_or(0));
             *last == through && (is_congested || messages >= QUEUED_MESSAGES && bytes > QUEUED_MIN)
         };
         let Some((first, last)) = missing.pop_if(is_queue) else { return };
@@ -216,9 +216,10 @@ impl Flow {
         missing.extend(announced.filter(|announced| announced.0 <= announced.1));
     }
 
-    /// Returns whether the messages `first..=last` probably exceed one full batch.
+    /// Returns whether the messages `first..=last` probably exceed one full batch. Until a batch has arrived, any two may.
     pub(crate) fn is_long(&self, first: Sequence, last: Sequence) -> bool {
-        (last.get() - first.get()).saturating_mul(self.message_bytes) > BATCH_BYTES_MAX as u64
+        let message_bytes = self.message_bytes.unwrap_or(u64::MAX);
+        (last.get() - first.get()).saturating_mul(message_bytes) > BATCH_BYTES_MAX as u64
     }
 
     /// Records a pull of messages that `parent` was to push. Returns since when it has sent nothing despite such pulls.
