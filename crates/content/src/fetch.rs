@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use peerchannel::{Channel, MemberStream, NodeId};
 use tokio::sync::watch;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::bits::Bits;
@@ -316,8 +316,7 @@ async fn take(download: &Download, stream: MemberStream, asked: &mut Vec<u64>) -
                         let Some(place) = asked.iter().position(|index| *index == piece.index) else {
                             return Ok(Ended::Forger);
                         };
-                        let object = object.clone();
-                        let written = spawn_blocking(move || object.write(piece.index, &piece.encoded));
+                        let written = object.in_turn(move |object| object.write(piece.index, &piece.encoded));
                         match written.await? {
                             Ok(()) => {
                                 asked.swap_remove(place);

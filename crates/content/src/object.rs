@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::SystemTime;
 
 use bao_tree::io::outboard::PreOrderMemOutboard;
@@ -13,6 +13,7 @@ use bao_tree::io::{DecodeError, EncodeError};
 use bao_tree::{BaoTree, BlockSize, ChunkNum, ChunkRanges};
 use positioned_io::{Cursor, RandomAccessFile, ReadAt};
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 
 use crate::bits::Bits;
 use crate::disk::{self, Attributes};
@@ -45,6 +46,8 @@ pub(crate) struct Object {
     // closed. Lock order: before `tree`.
     storage: RwLock<Storage>,
     tree: Mutex<PreOrderMemOutboard>,
+    // Held by the task that reads or writes a piece.
+    turn: tokio::sync::Mutex<()>,
     /// The pieces that are available locally.
     pub(crate) here: watch::Sender<Bits>,
     // The path of an object that already existed locally.
@@ -148,6 +151,7 @@ impl Object {
             tree: Mutex::new(tree),
             path: path.to_owned(),
             partial: None,
+            turn: tokio::sync::Mutex::new(()),
             faults: AtomicU8::new(0),
             uploaded: AtomicU64::new(0),
             index_memory: AtomicUsize::new(index_memory),
@@ -263,6 +267,7 @@ impl Object {
             here: watch::Sender::new(Bits::none(pieces)),
             path: PathBuf::new(),
             partial: Some(partial),
+            turn: tokio::sync::Mutex::new(()),
             faults: AtomicU8::new(0),
             uploaded: AtomicU64::new(0),
             index_memory: AtomicUsize::new(0),
@@ -318,6 +323,19 @@ impl Object {
 
     pub(crate) fn is_complete(&self) -> bool {
         self.here.borrow().is_full()
+    }
+
+    /// Reads or writes a piece on the blocking pool, one piece at a time.
+    ///
+    /// Both hold the lock of the hash tree. Tasks that waited for that on the pool would each start a thread, whose
+    /// allocator arena then keeps the memory of several pieces.
+    pub(crate) async fn in_turn<T: Send + 'static>(
+        self: &Arc<Self>,
+        access: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let _turn = self.turn.lock().await;
+        let object = self.clone();
+        Ok(spawn_blocking(move || access(&object)).await?)
     }
 
     /// Reads a piece with its proof. The piece is verified again, because the file may have changed.

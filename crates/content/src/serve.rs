@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel::MemberStream;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::bits::Bits;
@@ -37,8 +36,7 @@ pub(crate) async fn serve(object: Arc<Object>, stream: MemberStream) -> io::Resu
                 let (asked, reading) = asked;
                 match asked? {
                     Some((FrameBody::Want(index), _)) => {
-                        let object = object.clone();
-                        let read = spawn_blocking(move || object.read(index).map_err(io::Error::other));
+                        let read = object.in_turn(move |object| object.read(index).map_err(io::Error::other));
                         let piece = PieceFrame { index, encoded: read.await??.into() };
                         timeout(IDLE_TIMEOUT, frames::write(&mut writing, FrameBody::Piece(piece))).await??;
                         until = Instant::now() + IDLE_TIMEOUT;
