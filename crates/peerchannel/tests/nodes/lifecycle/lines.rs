@@ -32,6 +32,10 @@ const POSITIONS: &str = "positions";
 /// The channel of the live feeds.
 const CAMERA: &str = "camera";
 
+/// The prefix of the many light channels, and their number.
+const SENSORS: &str = "sensors";
+const SENSOR_COUNT: usize = 80;
+
 pub(crate) async fn run(seed: u64) -> Verdict {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let loss = if rng.random_bool(0.25) { 0.01 } else { 0.0 };
@@ -69,16 +73,26 @@ pub(crate) async fn run(seed: u64) -> Verdict {
     // Duplicates may still be in flight.
     sleep(ms(3000)).await;
     let mut verdict = oracle.verdict();
-    if verdict.gaps > 0 && publishers.iter().all(Option::is_some) {
+    let is_all_retained = publishers.iter().all(Option::is_some);
+    if verdict.gaps > 0 && is_all_retained {
         verdict
             .violations
             .push(format!("{} messages are lost, although their publishers retain them", verdict.gaps));
     }
-    for (_mesh, positions, camera) in custodians.join_all().await {
-        verdict.violations.extend(check_feeds(camera).await.err());
+    for Custodian { positions, camera, sensors, _mesh } in custodians.join_all().await {
+        verdict.violations.extend(check_order(camera, true).await.err());
+        verdict.violations.extend(check_order(sensors, !is_all_retained).await.err());
         verdict.violations.extend(check_positions(positions).await.err());
     }
     verdict
+}
+
+/// A member without faults, and its subscriptions that the oracle does not check.
+struct Custodian {
+    positions: Subscription,
+    camera: Subscription,
+    sensors: Subscription,
+    _mesh: Mesh,
 }
 
 /// Checks that best-effort messages have arrived, none twice, and no volatile one after a later one.
@@ -98,18 +112,21 @@ async fn check_positions(mut positions: Subscription) -> Result<(), String> {
     if latest.is_empty() { Err("no volatile message is delivered".to_owned()) } else { Ok(()) }
 }
 
-/// Checks that the frames and gaps of each live feed follow one another without a hole or an overlap.
-async fn check_feeds(mut camera: Subscription) -> Result<(), String> {
+/// Checks that the messages and gaps of each stream follow one another without a hole or an overlap.
+async fn check_order(mut subscription: Subscription, allows_gaps: bool) -> Result<(), String> {
     let mut positions = HashMap::new();
-    while let Ok(Some(item)) = timeout(ms(1), camera.next()).await {
-        let (from, first, last) = match item {
-            Incoming::Message(frame) => (frame.from, frame.sequence, frame.sequence),
-            Incoming::Gap(gap) => (gap.from, gap.first, gap.last),
+    while let Ok(Some(item)) = timeout(ms(1), subscription.next()).await {
+        let (from, channel, first, last) = match item {
+            Incoming::Message(message) => (message.from, message.channel, message.sequence, message.sequence),
+            Incoming::Gap(gap) if allows_gaps => (gap.from, gap.channel, gap.first, gap.last),
+            Incoming::Gap(gap) => {
+                return Err(format!("{gap:?}, although its publisher retains the messages"));
+            }
             _ => continue,
         };
-        let previous = positions.insert(from, last).unwrap_or_default();
+        let previous = positions.insert((from, channel.clone()), last).unwrap_or_default();
         if first != previous.next() {
-            return Err(format!("frame {first} follows frame {previous}"));
+            return Err(format!("message {first} follows {previous} in {channel}"));
         }
     }
     Ok(())
@@ -122,6 +139,15 @@ async fn publish_feed(channel: Channel) {
     for number in 0..40 {
         let _ = channel.publish(vec![0; if number % 10 == 5 { 100_000 } else { 15_000 }]).await;
         sleep(ms(100)).await;
+    }
+}
+
+/// Publishes about 2 Mbit/s for four seconds, to channels that are each quiet.
+async fn publish_readings(mesh: Mesh) {
+    for number in 0..12 * SENSOR_COUNT {
+        // This fails once the publisher has left.
+        let _ = mesh.channel(format!("{SENSORS}/{}", number % SENSOR_COUNT)).publish(vec![0; 1000]).await;
+        sleep(ms(4)).await;
     }
 }
 
@@ -146,12 +172,13 @@ struct Actor {
 
 /// Each role returns its node if that is still a member.
 impl Actor {
-    async fn steady_member(mut self) -> (Mesh, Subscription, Subscription) {
+    async fn steady_member(mut self) -> Custodian {
         let mesh = self.on_line().config(Config::default()).await.unwrap();
         self.oracle.subscribe(self.host, &mesh);
         let positions = mesh.channel(POSITIONS).subscribe();
         let camera = mesh.channel(CAMERA).subscribe();
-        (mesh, positions, camera)
+        let sensors = mesh.subscribe_matching(&format!("{SENSORS}/#")).unwrap();
+        Custodian { positions, camera, sensors, _mesh: mesh }
     }
 
     async fn unsteady_member(mut self) -> Option<Mesh> {
@@ -205,6 +232,9 @@ impl Actor {
         tokio::spawn(publish_positions(mesh.channel(POSITIONS)));
         if self.rng.random_bool(0.3) {
             tokio::spawn(publish_feed(mesh.channel(CAMERA)));
+        }
+        if self.rng.random_bool(0.2) {
+            tokio::spawn(publish_readings(mesh.clone()));
         }
         let mut publishes = Vec::new();
         for _ in 0..3 {
