@@ -46,8 +46,8 @@ pub(crate) struct Object {
     // closed. Lock order: before `tree`.
     storage: RwLock<Storage>,
     tree: Mutex<PreOrderMemOutboard>,
-    // Held by the task that reads or writes a piece.
-    turn: tokio::sync::Mutex<()>,
+    // Held while a piece is read or written.
+    turn: Arc<tokio::sync::Mutex<()>>,
     /// The pieces that are available locally.
     pub(crate) here: watch::Sender<Bits>,
     // The path of an object that already existed locally.
@@ -151,7 +151,7 @@ impl Object {
             tree: Mutex::new(tree),
             path: path.to_owned(),
             partial: None,
-            turn: tokio::sync::Mutex::new(()),
+            turn: Arc::default(),
             faults: AtomicU8::new(0),
             uploaded: AtomicU64::new(0),
             index_memory: AtomicUsize::new(index_memory),
@@ -267,7 +267,7 @@ impl Object {
             here: watch::Sender::new(Bits::none(pieces)),
             path: PathBuf::new(),
             partial: Some(partial),
-            turn: tokio::sync::Mutex::new(()),
+            turn: Arc::default(),
             faults: AtomicU8::new(0),
             uploaded: AtomicU64::new(0),
             index_memory: AtomicUsize::new(0),
@@ -333,9 +333,13 @@ impl Object {
         self: &Arc<Self>,
         access: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> io::Result<T> {
-        let _turn = self.turn.lock().await;
+        let turn = self.turn.clone().lock_owned().await;
         let object = self.clone();
-        Ok(spawn_blocking(move || access(&object)).await?)
+        let accessed = spawn_blocking(move || {
+            let _turn = turn;
+            access(&object)
+        });
+        Ok(accessed.await?)
     }
 
     /// Reads a piece with its proof. The piece is verified again, because the file may have changed.
