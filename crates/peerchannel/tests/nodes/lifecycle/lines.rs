@@ -36,6 +36,9 @@ const CAMERA: &str = "camera";
 const SENSORS: &str = "sensors";
 const SENSOR_COUNT: usize = 80;
 
+/// The number of messages that a publisher sends to all of those.
+const READINGS: usize = 12 * SENSOR_COUNT;
+
 pub(crate) async fn run(seed: u64) -> Verdict {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let loss = if rng.random_bool(0.25) { 0.01 } else { 0.0 };
@@ -60,9 +63,10 @@ pub(crate) async fn run(seed: u64) -> Verdict {
     for _ in 0..if seed % 4 == 3 { 11 } else { rng.random_range(1..=4) } {
         tasks.spawn(actor(&mut rng).unsteady_member());
     }
+    let has_readings = seed.is_multiple_of(5);
     let mut publishers = JoinSet::new();
     for _ in 0..rng.random_range(1..=2) {
-        publishers.spawn(actor(&mut rng).publisher());
+        publishers.spawn(actor(&mut rng).publisher(has_readings));
     }
     let publishers = publishers.join_all().await;
     let _survivors = tasks.join_all().await;
@@ -79,9 +83,10 @@ pub(crate) async fn run(seed: u64) -> Verdict {
             .violations
             .push(format!("{} messages are lost, although their publishers retain them", verdict.gaps));
     }
+    let due_readings = (has_readings && is_all_retained).then_some(READINGS * publishers.len());
     for Custodian { positions, camera, sensors, _mesh } in custodians.join_all().await {
-        verdict.violations.extend(check_order(camera, true).await.err());
-        verdict.violations.extend(check_order(sensors, !is_all_retained).await.err());
+        verdict.violations.extend(check_order(camera, None).await.err());
+        verdict.violations.extend(check_order(sensors, due_readings).await.err());
         verdict.violations.extend(check_positions(positions).await.err());
     }
     verdict
@@ -113,12 +118,16 @@ async fn check_positions(mut positions: Subscription) -> Result<(), String> {
 }
 
 /// Checks that the messages and gaps of each stream follow one another without a hole or an overlap.
-async fn check_order(mut subscription: Subscription, allows_gaps: bool) -> Result<(), String> {
+///
+/// If a number of messages is `due`, all of them must arrive, without a gap.
+async fn check_order(mut subscription: Subscription, due: Option<usize>) -> Result<(), String> {
     let mut positions = HashMap::new();
-    while let Ok(Some(item)) = timeout(ms(1), subscription.next()).await {
+    let mut missing = due.unwrap_or(0);
+    let patience = |missing| if missing > 0 { SETTLE_MAX } else { ms(1) };
+    while let Ok(Some(item)) = timeout(patience(missing), subscription.next()).await {
         let (from, channel, first, last) = match item {
             Incoming::Message(message) => (message.from, message.channel, message.sequence, message.sequence),
-            Incoming::Gap(gap) if allows_gaps => (gap.from, gap.channel, gap.first, gap.last),
+            Incoming::Gap(gap) if due.is_none() => (gap.from, gap.channel, gap.first, gap.last),
             Incoming::Gap(gap) => {
                 return Err(format!("{gap:?}, although its publisher retains the messages"));
             }
@@ -128,8 +137,9 @@ async fn check_order(mut subscription: Subscription, allows_gaps: bool) -> Resul
         if first != previous.next() {
             return Err(format!("message {first} follows {previous} in {channel}"));
         }
+        missing = missing.saturating_sub(1);
     }
-    Ok(())
+    if missing == 0 { Ok(()) } else { Err(format!("{missing} messages are missing")) }
 }
 
 /// Publishes a live feed of about 2 Mbit/s, in which every tenth frame is sent in chunks.
@@ -144,7 +154,7 @@ async fn publish_feed(channel: Channel) {
 
 /// Publishes about 2 Mbit/s for four seconds, to channels that are each quiet.
 async fn publish_readings(mesh: Mesh) {
-    for number in 0..12 * SENSOR_COUNT {
+    for number in 0..READINGS {
         // This fails once the publisher has left.
         let _ = mesh.channel(format!("{SENSORS}/{}", number % SENSOR_COUNT)).publish(vec![0; 1000]).await;
         sleep(ms(4)).await;
@@ -226,14 +236,14 @@ impl Actor {
         Some(mesh)
     }
 
-    async fn publisher(mut self) -> Option<Mesh> {
+    async fn publisher(mut self, has_readings: bool) -> Option<Mesh> {
         let mesh = self.on_line().await.unwrap();
         sleep(STARTS_AT).await;
         tokio::spawn(publish_positions(mesh.channel(POSITIONS)));
         if self.rng.random_bool(0.3) {
             tokio::spawn(publish_feed(mesh.channel(CAMERA)));
         }
-        if self.rng.random_bool(0.2) {
+        if has_readings {
             tokio::spawn(publish_readings(mesh.clone()));
         }
         let mut publishes = Vec::new();
