@@ -128,7 +128,7 @@ pub struct Config {
     /// Default 5 min (a guess). Each check is a dial of about 6 KB, so the default costs 20 B/s on average.
     pub audit_interval: Duration,
     /// Time for which the node tries to fetch missing messages before it reports them as a gap. Default 30 s
-    /// (a guess).
+    /// (a guess). In a congested channel, messages that a neighbor offers may wait ten times as long in addition.
     pub repair_limit: Duration,
     /// Maximum time that `leave` waits for this node's messages to be committed. Default 1 s, so that `leave`
     /// completes within 2 s in total.

@@ -131,7 +131,7 @@ impl LossRecovery {
         now: Time,
         stream: &StreamId,
     ) {
-        if parts.streams.len() + parts.streams.local().len() <= MANY_STREAMS {
+        if parts.streams.len() + parts.streams.local().len() <= LISTED_MAX {
             return self.send_digests(env, parts, now);
         }
         let next = parts.streams.between(Some(stream), None).nth(1).map(|(next, _)| next);

@@ -2,8 +2,8 @@
 //!
 //! Messages are pulled only once they can no longer be in flight. A neighbor answers a pull with the payload,
 //! `Gone` or `NotFromMe`. A repair fails when every neighbor that announced a range has refused it, or when
-//! `Config::repair_limit` has elapsed. The application then gets a gap for exactly that range, and the stream
-//! continues (docs/protocol.md section 4).
+//! `Config::repair_limit` has elapsed, which `swarmed` may pause. The application then gets a gap for exactly that
+//! range, and the stream continues (docs/protocol.md section 4).
 
 use std::time::Duration;
 

@@ -237,8 +237,12 @@ impl Downloads {
 
     /// Returns whether a publisher's swarmed batches are arriving in any of its channels, or were until the line blocked.
     pub(crate) fn is_swarming(&self, now: Time, publisher: NodeId) -> bool {
-        let last = self.publishers.get(&publisher);
-        last.is_some_and(|last| now.since(*last) < self.latency.timeout() || self.is_pulling_widely())
+        self.publishers.get(&publisher).is_some_and(|last| now.since(*last) < self.swarming_time())
+    }
+
+    /// Returns the time for which a publisher counts as swarming after its last batch.
+    fn swarming_time(&self) -> Duration {
+        if self.is_pulling_widely() { BLOCKED_MAX } else { self.latency.timeout() }
     }
 
     /// Returns whether any neighbor has offered any part of a large message.
@@ -258,7 +262,7 @@ impl Downloads {
 
     /// Frees the offers that idle links still hold, and forgets idle publishers.
     pub(crate) fn expire(&mut self, streams: &StreamTable, now: Time) {
-        let lifetime = if self.is_pulling_widely() { BLOCKED_MAX } else { self.latency.timeout() };
+        let lifetime = self.swarming_time();
         self.publishers.retain(|_, last| now.since(*last) < lifetime);
         for source in self.sources.values_mut() {
             source.offers.drop_outdated(streams);

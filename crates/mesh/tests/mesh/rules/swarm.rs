@@ -261,10 +261,13 @@ fn offered_holes_do_not_time_out_while_their_pulls_wait_behind_other_batches() {
     for hole in &holes {
         arrives_in(&mut stage, PUBLISHER, hole.stream(), 3);
     }
-    for hole in &holes {
+    // The last hole is the only one that the publisher advertises, so it has its turn at once, and then stays open.
+    stage.control(stage.link(PUBLISHER), ControlFrame::Announce(holes[99..].to_vec()));
+    for hole in &holes[..80] {
         stage.run_for(SECOND / 2);
         arrives_in(&mut stage, 2, hole.stream(), 2);
     }
+    assert!(wanted(&stage).contains(&(PUBLISHER, 2)));
     assert!(!stage.events.iter().any(|event| matches!(event, Event::Gap { .. })));
 }
 
