@@ -187,7 +187,7 @@ impl Actor {
         self.oracle.subscribe(self.host, &mesh);
         let positions = mesh.channel(POSITIONS).subscribe();
         let camera = mesh.channel(CAMERA).subscribe();
-        let sensors = mesh.subscribe_matching(&format!("{SENSORS}/#")).unwrap();
+        let sensors = mesh.subscribe_matching(format!("{SENSORS}/#")).unwrap();
         Custodian { positions, camera, sensors, _mesh: mesh }
     }
 
