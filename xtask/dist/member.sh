@@ -37,6 +37,12 @@ start_member() {
     resolver=static:$(grep -o -m 1 '127.0.0.1:[0-9]*' "$1.log" | head -n 1)
 }
 
+# freeze PID: stops a process. On a busy machine it keeps running for a while after the signal, so this waits.
+freeze() {
+    kill -STOP "$1"
+    [ ! -d /proc ] || eventually grep -q '^State:.T' "/proc/$1/status"
+}
+
 # logged FILE TEXT: the file gets this text.
 logged() {
     eventually grep -qF -- "$2" "$1"

@@ -43,7 +43,7 @@ wait "$bob"
 logged ann.log "[bob left]"
 
 step "the last call before a close, when the only other member has frozen"
-kill -STOP "$member"
+freeze "$member"
 exec 4>&-
 wait "$ann"
 grep -q "may not have reached" ann.log || fail "the loss was not reported"

@@ -447,12 +447,17 @@ impl Proc {
         self.signal("TERM");
     }
 
-    /// Sends a signal.
+    /// Sends a signal. After `STOP`, it waits until the process has stopped, which takes a while on a busy machine.
     #[cfg(unix)]
     pub(crate) fn signal(&self, name: &str) {
         let status =
             Command::new("kill").args([&format!("-{name}"), &self.child.id().to_string()]).status().unwrap();
         assert!(status.success());
+        if name == "STOP" {
+            let path = format!("/proc/{}/status", self.child.id());
+            let is_running = || fs::read_to_string(&path).is_ok_and(|status| !status.contains("T (stopped)"));
+            eventually("the process stops", ONLINE, || !is_running());
+        }
     }
 
     /// Returns the CPU time used so far, or `None` without `/proc`.
