@@ -10,7 +10,7 @@ use crate::broadcast::chunked::{ManifestMatch, Reassembled, decline_chunks, is_t
 use crate::broadcast::env::{BroadcastEvent, Env};
 use crate::broadcast::repair::Advertised;
 use crate::broadcast::stream::{Evidence, FollowError, Inbound, Loss};
-use crate::broadcast::swarm::Piece;
+use crate::broadcast::swarm::{Piece, turn_wait_max};
 use crate::context::{Job, MessageId};
 use crate::input::LinkId;
 use crate::output::{GapReason, Output};
@@ -218,9 +218,15 @@ impl Broadcast {
                 self.chunks.cancel_reassembly(env.cx, &mut self.streams, &key);
                 continue;
             }
-            // The chunks of a swarmed message wait for those of earlier messages.
-            let advanced = inbound.map_or(Time::ZERO, Inbound::progress);
-            if self.chunks.poll_reassembly(env, now, &key, advanced) {
+            // The chunks of a swarmed message wait for those of earlier messages, and for the turn of their stream.
+            let mut since = inbound.map_or(Time::ZERO, Inbound::progress);
+            if let Some(reassembly) = self.chunks.swarmed(&key.0, key.1)
+                && self.downloads.is_offered(&key.0, key.1)
+            {
+                let latest = since.max(reassembly.progress()) + turn_wait_max(env.cx);
+                since = since.max(self.downloads.last_delivery().min(latest));
+            }
+            if self.chunks.poll_reassembly(env, now, &key, since) {
                 self.abandon(env, now, &key);
             }
         }

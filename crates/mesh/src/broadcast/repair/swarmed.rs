@@ -12,15 +12,12 @@ use super::pull::{Holes, RETRY};
 use super::{LossRecovery, RecoveryParts};
 use crate::broadcast::env::Env;
 use crate::broadcast::stream::{Repair, SERVE_TIMEOUT};
+use crate::broadcast::swarm::turn_wait_max;
 use crate::input::LinkId;
 use crate::time::Time;
 
 /// Maximum number of neighbors that are asked for offers of a hole. A few can fill a downlink.
 const WANT_FANOUT: usize = 4;
-
-/// Number of repair limits for which an offered hole may wait for its turn. By default that is 5 min, in which a line of
-/// 1 Mbit/s carries over half of retention.
-const PAUSED_LIMITS_MAX: u32 = 10;
 
 /// What repair does about the holes of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,9 +57,9 @@ impl LossRecovery {
         let is_swarmed = is_proven || (is_supplied && is_swarming && !is_want_answered);
         // The first half of the repair limit is for the swarm, and the second for pulls, in case the offers are false.
         let swarm_limit = env.cx.config.repair_limit / 2;
-        let may_pause = repair.paused() < env.cx.config.repair_limit.saturating_mul(PAUSED_LIMITS_MAX);
-        // The answers to those pulls wait for the line too, while the publisher's other batches fill it.
-        if may_pause && is_supplied && is_swarming {
+        let may_pause = repair.paused() < turn_wait_max(env.cx);
+        // The answers to those pulls wait for the line too, while other pieces fill it.
+        if may_pause && is_supplied && now.since(parts.downloads.last_delivery()) < swarm_limit {
             repair.pause_after(now, swarm_limit);
         }
         let waited = now.since(repair.since());

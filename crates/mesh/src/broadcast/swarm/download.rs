@@ -31,6 +31,8 @@ pub(crate) struct Downloads {
     sources: PerLink<Source>,
     latency: Latency,
     downlink: Downlink,
+    /// When a pulled piece last arrived.
+    last_delivery: Time,
     /// The link that pulled last.
     turn: Option<LinkId>,
     /// When the last swarmed batch of each publisher was accepted.
@@ -70,6 +72,7 @@ impl Downloads {
         let pipeline = &mut self.sources.of_mut(link).pipeline;
         if pipeline.complete(now, link.rtt, &mut self.latency, |pulled| pulled == piece) {
             self.downlink.note_delivery(links, now);
+            self.last_delivery = now;
         }
     }
 
@@ -227,6 +230,11 @@ impl Downloads {
     /// Returns whether pieces are expected on several links.
     fn is_pulling_widely(&self) -> bool {
         self.sources.values().filter(|source| !source.pipeline.is_empty()).count() >= 2
+    }
+
+    /// Returns when a pulled piece last arrived. Until then, the other offered pieces were waiting for their turn.
+    pub(crate) const fn last_delivery(&self) -> Time {
+        self.last_delivery
     }
 
     /// Returns the time that pieces currently spend in the pipelines, which other messages may be late by.

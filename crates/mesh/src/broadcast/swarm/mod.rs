@@ -35,6 +35,15 @@ const CHECK_INTERVAL: Duration = PULL_TIMEOUT_MIN;
 /// Maximum number of retained batches that one request makes this node look at: 4 to 16 MiB of full ones.
 const WANTED_MAX: usize = 256;
 
+/// Number of repair limits for which an offered piece may wait for its turn. By default that is 5 min, in which a line of
+/// 1 Mbit/s carries over half of retention.
+const TURN_WAIT_LIMITS: u32 = 10;
+
+/// Returns the longest time by which waiting for its turn postpones the timeout of an offered message.
+pub(crate) fn turn_wait_max(cx: &Context) -> Duration {
+    cx.config.repair_limit.saturating_mul(TURN_WAIT_LIMITS)
+}
+
 /// Offers a piece that has just arrived to those `recipients` that may lack it.
 pub(crate) fn offer(
     env: &mut Env<'_>,

@@ -739,6 +739,22 @@ fn large_message_is_pulled_as_a_manifest_and_then_chunk_by_chunk_from_all_who_of
 }
 
 #[test]
+fn offered_large_message_does_not_time_out_while_other_streams_have_their_turn() {
+    let (mut stage, holes) = member_behind_in_many_streams();
+    manifest_arrives(&mut stage, 3);
+    offer(&mut stage, 3, &[2]);
+    for hole in &holes[..80] {
+        stage.run_for(SECOND / 2);
+        arrives_in(&mut stage, 2, hole.stream(), 2);
+    }
+    assert_eq!(stage.node.stats().gaps, 0);
+    for index in 0..5 {
+        chunk_arrives(&mut stage, 3, index);
+    }
+    assert_eq!(stage.delivered, 1 + 100 + 80 + 1);
+}
+
+#[test]
 fn sources_of_a_large_message_that_nobody_offers_are_asked_for_offers() {
     let mut stage = member();
     manifest_arrives(&mut stage, 2);
