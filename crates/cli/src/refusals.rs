@@ -54,6 +54,16 @@ fn advice(reason: &Refusal) -> Option<(Duration, String)> {
     Some((grace, text))
 }
 
+/// Returns whether a refusal proves only that two nodes differ in their password, CA or clock. Either may be wrong, and
+/// any host on the LAN can cause it.
+const fn is_disagreement(reason: &Refusal) -> bool {
+    use CertificateRefusal::{Expired, NotYetValid, UnknownIssuer};
+    matches!(
+        reason,
+        Refusal::BadCredential | Refusal::Certificate { reason: UnknownIssuer | NotYetValid | Expired, .. }
+    )
+}
+
 /// Formats a refusal with its remedy, if one is known.
 pub(crate) fn explained(event: &MeshEvent) -> String {
     let MeshEvent::Refused { reason, .. } = event else { return event.to_string() };
@@ -95,8 +105,8 @@ pub(crate) fn own_expulsion(mesh: &Mesh, event: &MeshEvent) -> Option<Failure> {
 pub(crate) struct RefusalTracker {
     /// Whether any peer has admitted this node. Later refusals then come from nodes outside the mesh.
     admitted: bool,
-    /// From this time on, a peer with another password is no reason to give up.
-    password_trusted_from: Option<Instant>,
+    /// Whether a disagreement is blamed on the peer, and is no reason to give up.
+    is_credential_trusted: bool,
     // The time at which a permanent refusal becomes final, and its explanation.
     verdict: Option<(Instant, String)>,
     // The explanation of the last inconclusive refusal.
@@ -104,10 +114,14 @@ pub(crate) struct RefusalTracker {
 }
 
 impl RefusalTracker {
-    /// Creates a tracker that gives up on this node's password only before `time`. A refusal proves only that two
-    /// passwords differ, and any host on the LAN can cause one.
-    pub(crate) fn trusting_password_from(time: Instant) -> Self {
-        Self { password_trusted_from: Some(time), ..Self::default() }
+    /// Blames the peer for each later refusal that either side may have caused.
+    pub(crate) const fn trust_credential(&mut self) {
+        self.is_credential_trusted = true;
+    }
+
+    /// Blames this node again.
+    pub(crate) const fn distrust_credential(&mut self) {
+        self.is_credential_trusted = false;
     }
 
     /// Records an event. Returns whether it is a permanent refusal. The caller should not report such a
@@ -117,9 +131,8 @@ impl RefusalTracker {
             MeshEvent::Online => *self = Self { admitted: true, ..Self::default() },
             // The refusal was of the previous certificate.
             MeshEvent::CertificateRenewed { .. } => self.verdict = None,
-            MeshEvent::Refused { reason: Refusal::BadCredential, .. }
-                if !self.admitted
-                    && self.password_trusted_from.is_some_and(|time| time <= Instant::now()) =>
+            MeshEvent::Refused { reason, .. }
+                if !self.admitted && self.is_credential_trusted && is_disagreement(reason) =>
             {
                 self.hint = Some(explained(event));
             }
@@ -170,13 +183,19 @@ mod tests {
     }
 
     #[test]
-    fn other_password_is_final_only_until_the_own_is_trusted() {
-        let mut starting = RefusalTracker::trusting_password_from(Instant::now() + Duration::from_secs(3600));
-        assert!(starting.note(&refused(Refusal::BadCredential)));
+    fn disagreement_is_final_only_until_the_own_credential_is_trusted() {
+        use CertificateRefusal::{Expired, NotYetValid, Revoked, UnknownIssuer};
 
-        let mut running = RefusalTracker::trusting_password_from(Instant::now());
-        assert!(!running.note(&refused(Refusal::BadCredential)));
+        let certificate = |reason| refused(Refusal::Certificate { reason, own: true });
+        let mut running = RefusalTracker::default();
+        running.trust_credential();
+        let others = [UnknownIssuer, NotYetValid, Expired].map(certificate);
+        for event in others.into_iter().chain([refused(Refusal::BadCredential)]) {
+            assert!(RefusalTracker::default().note(&event), "{event}");
+            assert!(!running.note(&event), "{event}");
+        }
         assert!(running.why().is_some_and(|why| why.contains(WRONG_PASSWORD)), "{running:?}");
+        assert!(running.note(&certificate(Revoked)));
         assert!(running.note(&refused(Refusal::Ticket(TicketRefusal::Expired))));
     }
 

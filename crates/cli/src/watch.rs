@@ -2,10 +2,10 @@
 //! command fail.
 
 use std::convert::Infallible;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use peerchannel::{Events, Mesh, MeshEvent, ResolverInfo};
-use tokio::time::{Instant, sleep_until, timeout};
+use peerchannel::{CertificateRefusal, Events, Mesh, MeshEvent, Refusal, ResolverInfo};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::args::duration_text;
 use crate::failure::Failure;
@@ -18,23 +18,23 @@ use crate::session::hint;
 /// Delay before a command says why it may have found no member. By then, a lookup on the LAN has finished.
 pub(crate) const EARLY_NOTE: Duration = Duration::from_secs(2);
 
-/// How long after its start a command blames its own password for a refusal (a guess). By then it has met the members
-/// that were there before it, so a peer with another password is a newcomer.
-const PASSWORD_TRIAL: Duration = Duration::from_secs(30);
+/// The longest time after its start for which a command blames its own credential for a refusal (a guess). By then it
+/// has met the members that were there before it, so a peer that disagrees is a newcomer.
+const CREDENTIAL_TRIAL: Duration = Duration::from_secs(30);
 
 /// Prints connection problems to stderr. Returns only if this node's credential is refused, or if no member
 /// is found within `alone_timeout`; `None` waits indefinitely.
 pub(crate) async fn watch(mesh: &Mesh, events: Events, alone_timeout: Option<Duration>) -> Failure {
     tokio::select! {
-        failure = watch_with(mesh, events, alone_timeout, PASSWORD_TRIAL, Printer(None)) => failure,
+        failure = watch_with(mesh, events, alone_timeout, until_established(mesh), Printer(None)) => failure,
         never = explain_solitude(mesh) => match never {},
     }
 }
 
 /// Like [`watch`], for a command that is often the first member of its mesh. It reports a peer with another
-/// password, but never gives up because of it.
+/// password, CA or clock, but never gives up because of it.
 pub(crate) async fn watch_as_first(mesh: &Mesh, events: Events) -> Failure {
-    watch_with(mesh, events, None, Duration::ZERO, Printer(None)).await
+    watch_with(mesh, events, None, std::future::ready(()), Printer(None)).await
 }
 
 /// Like [`watch`], for a command that scripts run. It prints a connection problem only if the node stays
@@ -42,9 +42,33 @@ pub(crate) async fn watch_as_first(mesh: &Mesh, events: Events) -> Failure {
 pub(crate) async fn watch_quietly(mesh: &Mesh, events: Events, alone_timeout: Option<Duration>) -> Failure {
     let printer = Printer(Some(HeldNotes::new(Instant::now(), mesh.is_online())));
     tokio::select! {
-        failure = watch_with(mesh, events, alone_timeout, PASSWORD_TRIAL, printer) => failure,
+        failure = watch_with(mesh, events, alone_timeout, until_established(mesh), printer) => failure,
         never = explain_solitude(mesh) => match never {},
     }
+}
+
+/// Resolves once any peer that appears is a newcomer: when the resolvers have found nobody, or after the trial.
+async fn until_established(mesh: &Mesh) {
+    let is_empty = |resolver: &ResolverInfo| resolver.found == Some(0) && resolver.error.is_none();
+    let until_first = async {
+        loop {
+            sleep(EARLY_NOTE).await;
+            if mesh.status().await.is_ok_and(|status| status.resolvers.iter().all(is_empty)) {
+                return;
+            }
+        }
+    };
+    let _ = timeout(CREDENTIAL_TRIAL, until_first).await;
+}
+
+/// Returns whether a peer has refused this node's certificate as expired, and this node's clock agrees.
+async fn is_expiry_confirmed(mesh: &Mesh, event: &MeshEvent) -> bool {
+    let MeshEvent::Refused { reason, .. } = event else { return false };
+    if !matches!(reason, Refusal::Certificate { reason: CertificateRefusal::Expired, own: true }) {
+        return false;
+    }
+    let expiry = mesh.stats().await.ok().and_then(|stats| stats.certificate_expiry);
+    expiry.is_some_and(|expiry| expiry <= SystemTime::now())
 }
 
 /// Prints the likely cause if no member is found soon after the join.
@@ -74,15 +98,17 @@ pub(crate) async fn solitude_note(mesh: &Mesh) -> Option<String> {
     is_interactive().then(|| format!("no member of {name:?} has answered yet: is one running, such as `peerchannel archive`? Resolvers: {names}"))
 }
 
+/// Once `established` has resolved, a refusal that either side may have caused is only printed.
 async fn watch_with(
     mesh: &Mesh,
     mut events: Events,
     alone_timeout: Option<Duration>,
-    password_trial: Duration,
+    established: impl Future<Output = ()>,
     mut printer: Printer,
 ) -> Failure {
     let mut notes = Notes::default();
-    let mut refusals = RefusalTracker::trusting_password_from(Instant::now() + password_trial);
+    let mut refusals = RefusalTracker::default();
+    let mut is_newcomer = true;
     let alone = async {
         let Some(alone_timeout) = alone_timeout else { return std::future::pending().await };
         if timeout(alone_timeout, mesh.wait_online()).await.is_ok() {
@@ -90,16 +116,23 @@ async fn watch_with(
         }
         alone_timeout
     };
-    tokio::pin!(alone);
+    tokio::pin!(alone, established);
     loop {
         let deadline = printer.0.as_ref().and_then(HeldNotes::deadline);
         tokio::select! {
             biased;
+            () = &mut established, if is_newcomer => {
+                is_newcomer = false;
+                refusals.trust_credential();
+            }
             event = events.next() => match event {
                 None => std::future::pending().await,
                 Some(event) => {
                     if let Some(failure) = own_expulsion(mesh, &event) {
                         return failure;
+                    }
+                    if is_expiry_confirmed(mesh, &event).await {
+                        refusals.distrust_credential();
                     }
                     if !refusals.note(&event) {
                         printer.print(&event, notes.of(&event));
@@ -200,4 +233,23 @@ pub(crate) async fn no_member_text(mesh: &Mesh, waited: Duration) -> String {
 /// Returns whether a resolver is `none`, which disables discovery.
 pub(crate) fn is_discovery_disabled(resolver: &ResolverInfo) -> bool {
     resolver.resolver == "none"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn is_established_within(resolver: &str, limit: Duration) -> bool {
+        let join = Mesh::join("m").open().listen(([127, 0, 0, 1], 0).into()).resolver(resolver);
+        timeout(limit, until_established(&join.await.unwrap())).await.is_ok()
+    }
+
+    #[tokio::test]
+    async fn node_is_established_early_only_if_its_resolvers_find_nobody() {
+        let (first, newcomer) = tokio::join!(
+            is_established_within("none", CREDENTIAL_TRIAL / 2),
+            is_established_within("static:127.0.0.1:9", EARLY_NOTE * 3 / 2),
+        );
+        assert!(first && !newcomer);
+    }
 }

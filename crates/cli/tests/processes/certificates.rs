@@ -269,3 +269,27 @@ fn revocations_survive_restoring_an_older_list_of_issued_certificates() {
     std::fs::copy(place.path("ca/ann.key"), place.path("ca/ca.key")).unwrap();
     run(peerchannel(["cert", "revoke", &ca, "ann"]), "", ONLINE).expect(1, &["ca.key"]);
 }
+
+/// An archive that is alone cannot tell whose CA is the mesh's, and no unauthenticated peer may stop it.
+#[cfg(unix)]
+#[test]
+fn lone_archive_survives_a_peer_with_another_ca() {
+    let place = Place::new();
+    let (ca, foreign) = (place.path("ca"), place.path("foreign"));
+    for (folder, name) in [("ca", "hub"), ("foreign", "eve")] {
+        cert(&["ca", &path(&place, folder)]);
+        cert(&["issue", &path(&place, folder), name]);
+    }
+    let eve = node("eve", &foreign, &foreign, None, &[]);
+    let mut command = peerchannel(["archive", "plant", "--listen", "127.0.0.1:0", "--resolver", &eve.addr()]);
+    for (option, file) in [("--ca", "ca.pem"), ("--cert", "hub.pem"), ("--key", "hub.key")] {
+        command.arg(option).arg(ca.join(file));
+    }
+    command.arg("--store").arg(place.path("store"));
+    let mut archive = Proc::start("hub", command);
+    archive.expect_text();
+    // A command that gives up prints this only as its error.
+    archive.wait_stderr("was not issued by a CA of this mesh", ONLINE);
+    archive.terminate();
+    assert!(archive.wait_end(ONLINE).0.success(), "{}", archive.stderr());
+}
