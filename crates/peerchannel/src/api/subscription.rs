@@ -307,8 +307,9 @@ impl Subscribed<Incoming> {
     /// limited to half of [`subscription_bytes`](crate::Config::subscription_bytes). Each message counts 256
     /// bytes extra, so the default allows fewer than 32,768 messages.
     ///
-    /// History messages are marked ([`Message::history`](crate::Message::history)). They include this node's
-    /// own, unless the subscription resumes from a cursor with echo off. History messages come first, in
+    /// History messages are marked ([`Message::history`](crate::Message::history)). With echo off, they include
+    /// this node's own only if they had left its outbox before this call, and the subscription does not resume from
+    /// a cursor; latest values always include its own. History messages come first, in
     /// order of publish time but never against a publisher's own order. Live messages follow without a gap or
     /// duplicate.
     ///

@@ -15,7 +15,7 @@ use super::command::{HistoryRequest, Started};
 use super::context::Context;
 use super::tasks::Tasks;
 use crate::dispatch::{Arrivals, Beginning, Inlet, PreludeSender, Queued as _, prelude};
-use crate::replay::{HistoryFilter, HistorySink, report};
+use crate::replay::{HistoryFilter, HistorySink, OwnStart, report};
 use crate::types::{Gap, Incoming, Message};
 
 /// The subscriptions whose history the core is gathering, keyed by the token that the core assigned to each
@@ -30,6 +30,8 @@ struct Pending {
     name: ChannelName,
     history: History,
     filter: HistoryFilter,
+    /// Set if the node's later messages are left out.
+    own_start: Option<OwnStart>,
     arrivals: Arc<Arrivals>,
     /// The sender for replayed history items. Unused if the core gathers the history.
     output: PreludeSender<Incoming>,
@@ -84,6 +86,10 @@ impl Histories {
         }
         let (output, prelude) = prelude(largest);
         let start = Arc::default();
+        // A subscription to latest values needs the node's later ones, because they replace those that it would get.
+        let yields_own = echo || cx.host.config().echo || history == History::Latest || resumes_latest;
+        let own_start = (!yields_own)
+            .then(|| cx.core.with(|core, _| OwnStart::new(core, cx.info.node(), core.epoch(), &channels)));
         let mut options = Options::new(cx.info.node(), channels, cx.host.now_ms());
         options.echo = echo;
         options.resumes_latest = resumes_latest;
@@ -93,6 +99,7 @@ impl Histories {
             name,
             history,
             filter,
+            own_start,
             arrivals,
             output,
             beginning,
@@ -181,7 +188,7 @@ impl Histories {
 
 impl Pending {
     fn replay(self, cx: &Context, tasks: &mut Tasks) {
-        let sink = HistorySink::new(self.output, self.beginning, self.arrivals, self.filter);
+        let sink = HistorySink::new(self.output, self.beginning, self.arrivals, self.filter, self.own_start);
         tasks.spawn_background(cx.replays.with_history(self.options, self.history, sink));
     }
 
@@ -279,6 +286,7 @@ mod tests {
             name: channel(name),
             history: History::Last(1),
             filter: HistoryFilter::default(),
+            own_start: None,
             arrivals,
             output,
             beginning,

@@ -14,6 +14,7 @@
 
 mod channels;
 mod items;
+mod own_start;
 mod purges;
 mod roster;
 mod session;
@@ -28,6 +29,7 @@ mod verify;
 
 pub(crate) use self::channels::list_channels;
 pub(crate) use self::items::report;
+pub(crate) use self::own_start::OwnStart;
 pub(crate) use self::purges::purged;
 pub(crate) use self::session::{FrameReader, SessionError, connect, write_frames};
 pub(crate) use self::sessions::survey;

@@ -13,6 +13,7 @@ use peerchannel_wire::{ChannelName, LoggedBatch, NodeId, Sequence, StreamId};
 use tokio::sync::Semaphore;
 
 use super::items::{convert, report};
+use super::own_start::OwnStart;
 use super::sessions::failure;
 use super::verify::Verifier;
 use super::{roster, values};
@@ -50,6 +51,8 @@ pub(crate) struct HistorySink {
     former: Beginning<Incoming>,
     arrivals: Arc<Arrivals>,
     filter: HistoryFilter,
+    /// Set if the node's later messages are left out.
+    own_start: Option<OwnStart>,
     /// The reading end of the current live queue.
     receiver: Option<QueueReceiver<Incoming>>,
     /// The loss reports that dropped live queues held. They follow the subscription's first cursor.
@@ -63,12 +66,14 @@ impl HistorySink {
         former: Beginning<Incoming>,
         arrivals: Arc<Arrivals>,
         filter: HistoryFilter,
+        own_start: Option<OwnStart>,
     ) -> Self {
         Self {
             sender: Arc::new(sender),
             former,
             arrivals,
             filter,
+            own_start,
             receiver: None,
             reports: Vec::new(),
             has_started: false,
@@ -162,8 +167,11 @@ impl Subscriber {
         self.put(vec![report(self.inlet.channels(), reason)]).await;
     }
 
-    async fn put(&mut self, items: Vec<Incoming>) {
+    async fn put(&mut self, mut items: Vec<Incoming>) {
         if let Some(history) = &self.history {
+            if let Some(own_start) = &history.own_start {
+                items.retain(|item| !own_start.precedes(item));
+            }
             return history.sender.send(Step::Items(items)).await;
         }
         for mut item in items {
@@ -282,7 +290,17 @@ impl Env for Subscriber {
     }
 
     fn arrivals(&self) -> Cut {
-        self.history.as_ref().map(|history| history.arrivals.beginnings()).unwrap_or_default()
+        let Some(history) = &self.history else { return Cut::new() };
+        let mut arrivals = history.arrivals.beginnings();
+        // The node's later messages are not delivered, but must not count as history either.
+        if let Some(own_start) = &history.own_start {
+            for (stream, last) in self.positions() {
+                if let Some(start) = own_start.position(&stream).filter(|start| *start < last) {
+                    arrivals.insert(stream, start);
+                }
+            }
+        }
+        arrivals
     }
 
     fn has_arrived(&self, stream: &StreamId) -> bool {

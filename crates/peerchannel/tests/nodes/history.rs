@@ -94,6 +94,42 @@ async fn late_joiner_gets_history_then_live_messages() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn own_messages_after_subscribing_are_no_history() {
+    // The node's later messages are spread over the replay, or are a burst that must not displace the history.
+    for (pause, count, due) in [(Duration::from_millis(10), 1000, 0..11), (Duration::ZERO, 5, 6..10)] {
+        let (network, ann, _bob) = simulated_pair().await;
+        publish(&ann, 0..10).await;
+        let cid = join_late(simulated(&network, 3)).await;
+        let log = cid.channel("log");
+        log.publish("10").await.unwrap();
+        let mut inbox = within(log.subscribe().history(History::Last(count))).await.unwrap();
+        for number in 100..200 {
+            log.publish(number.to_string()).await.unwrap();
+            tokio::time::sleep(pause).await;
+        }
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        publish(&ann, 11..12).await;
+        let mut seen = Vec::new();
+        while seen.last() != Some(&(11, false)) {
+            seen.extend(read(&mut inbox, 1).await);
+        }
+        // The wall clock barely moves in virtual time, so either publisher's messages may count as the last ones.
+        assert!(numbered(due, true).iter().all(|message| seen.contains(message)), "{seen:?}");
+        assert!(seen.iter().all(|(number, _)| *number <= 11), "{seen:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn own_value_right_after_subscribing_leaves_its_key_with_a_value() {
+    let (network, ann, _bob) = simulated_pair().await;
+    within(ann.channel("log").publish_keyed("key", "0").await.unwrap().committed()).await.unwrap();
+    let cid = join_late(simulated(&network, 3)).await;
+    let mut values = within(cid.channel("log").subscribe().history(History::Latest)).await.unwrap();
+    cid.channel("log").publish_keyed("key", "1").await.unwrap();
+    assert_eq!(next_message(&mut values).await.key, "key");
+}
+
+#[tokio::test(start_paused = true)]
 async fn history_is_complete_if_the_first_neighbor_joined_late() {
     for history in [History::Last(5), History::Since(Duration::from_secs(600)), History::Latest] {
         // The newcomer is near its seed, and far from the members that have the messages.
