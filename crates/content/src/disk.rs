@@ -292,6 +292,20 @@ fn restore_mode(path: &Path, mode: Option<u32>) {
     }
 }
 
+/// Fails with `StorageFull` if the file system of `folder` has no space for `bytes`.
+pub(crate) fn check_space(folder: &Path, bytes: u64) -> io::Result<()> {
+    // Some network and FUSE file systems report no sizes.
+    let Some(stats) = fs4::statvfs(folder).ok().filter(|stats| stats.total_space() > 0) else {
+        return Ok(());
+    };
+    let free = stats.available_space();
+    if free < bytes {
+        let text = format!("it needs {bytes} bytes, but the disk of {} has {free} free", folder.display());
+        return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+    }
+    Ok(())
+}
+
 /// Removes a closed temporary file, if it exists.
 pub(crate) fn remove(path: &Path) {
     #[cfg(all(test, target_os = "linux"))]

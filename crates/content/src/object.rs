@@ -257,8 +257,20 @@ impl Object {
 
     /// Creates the object for a download. If an interrupted download has left valid pieces in the temporary
     /// files, they are reused.
+    ///
+    /// # Errors
+    /// `StorageFull` if the other pieces do not fit on the disk.
     fn receive(Offer { info, attributes, modes, original, .. }: Offer, partial: Partial) -> io::Result<Self> {
         let file = disk::open_private(&partial.file)?;
+        // Checked first, because setting the length allocates the space on file systems without sparse files.
+        let allocated = fs4::FileExt::allocated_size(&file)?;
+        if let Err(error) = disk::check_space(&partial.folder, info.size.saturating_sub(allocated)) {
+            drop(file);
+            if allocated == 0 {
+                partial.remove();
+            }
+            return Err(error);
+        }
         file.set_len(info.size)?;
         let pieces = info.pieces();
         let mut object = Self {

@@ -189,13 +189,15 @@ impl Exchange {
         let refusal = Refusal::of(error);
         // Unless the failure is final, the next repeat of the offer resumes the download.
         let is_final = match &download.object {
-            _ if refusal.is_conflict() => true,
+            _ if refusal.is_conflict() || refusal == Refusal::DiskFull => true,
             // Retrying would rehash the whole folder and fill the disk every few seconds.
             Some(object) => object.info.kind == Kind::Folder && object.is_complete() && !object.was_found(),
             None => error.kind() != io::ErrorKind::WouldBlock,
         };
         match &download.object {
             Some(object) if refusal.is_conflict() => object.delete_partial(),
+            // The pieces would keep the disk full.
+            Some(object) if refusal == Refusal::DiskFull && !object.is_complete() => object.delete_partial(),
             Some(object) => object.discard(),
             None => {}
         }

@@ -47,27 +47,55 @@ fn two_receivers_can_download_into_the_same_folder() {
 }
 
 #[cfg(target_os = "linux")]
-#[test]
-fn receiver_keeps_download_if_disk_fills_while_unpacking() {
+mod full_disk {
+    use super::*;
     use crate::common::namespaces::unshare;
     use crate::common::{Proc, skip};
+    use crate::files::{film, part};
 
-    let Some(mut mounted) = unshare(&["--mount"]) else {
-        return skip("a full disk", "no mount namespaces");
-    };
-    let (place, first) = (Place::open(), open_seed());
-    let (root, inbox) = (folder(&place, "big"), folder(&place, "inbox"));
-    fs::write(format!("{root}/file"), vec![1; 2 << 20]).unwrap();
-    let receiver = at(&place, &first.addr(), &["receive-files", "m", "--name", "bob", "--dir", &inbox]);
-    let script = "mount -t tmpfs -o size=4m none \"$0\" && head -c 1M /dev/zero >\"$0/other\" && exec \"$@\"";
-    mounted.args(["sh", "-c", script, &inbox]);
-    mounted.arg(receiver.get_program()).args(receiver.get_args());
-    let mut bob = Proc::start_unread("bob", mounted);
-    bob.expect_text();
-    let send = at(&place, &first.addr(), &["send-file", "m", &root, "--to", "bob", "--timeout", "90s"]);
-    run(send, "", TRANSFER_LIMIT).expect(1, &["bob declined big/: that member's disk is full"]);
-    bob.wait_stderr("is declined", TRANSFER_LIMIT);
-    assert_eq!(bob.stderr().matches("is declined").count(), 1, "{}", bob.stderr());
-    let part = super::part(&format!("/proc/{}/root{inbox}", bob.pid())).unwrap();
-    assert!(fs::read(&part).unwrap().ends_with(&vec![1; 2 << 20]) && part.with_extension("notes").exists());
+    /// Starts a receiver whose `--dir` has 3 MiB free. Returns it with the path at which this process sees that folder.
+    fn receiver_with_small_disk(place: &Place, address: &str) -> Option<(Proc, String)> {
+        let Some(mut mounted) = unshare(&["--mount"]) else {
+            skip("a full disk", "no mount namespaces");
+            return None;
+        };
+        let inbox = folder(place, "inbox");
+        let receiver = at(place, address, &["receive-files", "m", "--name", "bob", "--dir", &inbox]);
+        let script =
+            "mount -t tmpfs -o size=4m none \"$0\" && head -c 1M /dev/zero >\"$0/other\" && exec \"$@\"";
+        mounted.args(["sh", "-c", script, &inbox]);
+        mounted.arg(receiver.get_program()).args(receiver.get_args());
+        let mut bob = Proc::start_unread("bob", mounted);
+        bob.expect_text();
+        let inbox = format!("/proc/{}/root{inbox}", bob.pid());
+        Some((bob, inbox))
+    }
+
+    #[test]
+    fn receiver_keeps_download_if_disk_fills_while_unpacking() {
+        let (place, first) = (Place::open(), open_seed());
+        let Some((bob, inbox)) = receiver_with_small_disk(&place, &first.addr()) else { return };
+        let root = folder(&place, "big");
+        fs::write(format!("{root}/file"), vec![1; 2 << 20]).unwrap();
+        let send = at(&place, &first.addr(), &["send-file", "m", &root, "--to", "bob", "--timeout", "90s"]);
+        run(send, "", TRANSFER_LIMIT).expect(1, &["bob declined big/: that member's disk is full"]);
+        bob.wait_stderr("is declined", TRANSFER_LIMIT);
+        assert_eq!(bob.stderr().matches("is declined").count(), 1, "{}", bob.stderr());
+        let part = part(&inbox).unwrap();
+        assert!(
+            fs::read(&part).unwrap().ends_with(&vec![1; 2 << 20]) && part.with_extension("notes").exists()
+        );
+    }
+
+    #[test]
+    fn file_that_does_not_fit_is_declined_before_the_transfer() {
+        let (place, first) = (Place::open(), open_seed());
+        let Some((bob, inbox)) = receiver_with_small_disk(&place, &first.addr()) else { return };
+        let file = film(&place, 5 << 20).0;
+        let args = ["send-file", "m", file.to_str().unwrap(), "--to", "bob", "--timeout", "90s"];
+        let sent = run(at(&place, &first.addr(), &args), "", TRANSFER_LIMIT);
+        sent.expect(1, &["bob declined film.bin: that member's disk is full"]);
+        bob.wait_stderr("it needs 5242880 bytes", TRANSFER_LIMIT);
+        assert_eq!(fs::read_dir(inbox).unwrap().count(), 1, "nothing of it is left");
+    }
 }
