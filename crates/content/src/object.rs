@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Write as _};
+use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -46,8 +47,8 @@ pub(crate) struct Object {
     // closed. Lock order: before `tree`.
     storage: RwLock<Storage>,
     tree: Mutex<PreOrderMemOutboard>,
-    // Held while a piece is read or written.
-    turn: Arc<tokio::sync::Mutex<()>>,
+    // Held while a piece is read or written. It guards no data, so the public `Source` stays unwind safe.
+    turn: AssertUnwindSafe<Arc<tokio::sync::Mutex<()>>>,
     /// The pieces that are available locally.
     pub(crate) here: watch::Sender<Bits>,
     // The path of an object that already existed locally.
@@ -151,7 +152,7 @@ impl Object {
             tree: Mutex::new(tree),
             path: path.to_owned(),
             partial: None,
-            turn: Arc::default(),
+            turn: AssertUnwindSafe::default(),
             faults: AtomicU8::new(0),
             uploaded: AtomicU64::new(0),
             index_memory: AtomicUsize::new(index_memory),
@@ -279,7 +280,7 @@ impl Object {
             here: watch::Sender::new(Bits::none(pieces)),
             path: PathBuf::new(),
             partial: Some(partial),
-            turn: Arc::default(),
+            turn: AssertUnwindSafe::default(),
             faults: AtomicU8::new(0),
             uploaded: AtomicU64::new(0),
             index_memory: AtomicUsize::new(0),
@@ -345,7 +346,7 @@ impl Object {
         self: &Arc<Self>,
         access: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> io::Result<T> {
-        let turn = self.turn.clone().lock_owned().await;
+        let turn = Arc::clone(&self.turn).lock_owned().await;
         let object = self.clone();
         let accessed = spawn_blocking(move || {
             let _turn = turn;
