@@ -106,6 +106,20 @@ pub enum Extension {
     Mute(StreamId),
     /// Ends all of the sender's mutes.
     Unmute,
+    /// Precedes a [`RollCall`](crate::RollCall), and names messages of the same origin in other channels that it covers.
+    AlsoCalled {
+        /// The nonce of the roll call.
+        nonce: u64,
+        /// The messages of each further channel.
+        ranges: Vec<StreamRange>,
+    },
+    /// Reports the progress of a sender that is behind in an open [`RollCall`](crate::RollCall) of the receiver.
+    Progress {
+        /// The nonce of the roll call.
+        nonce: u64,
+        /// The bytes of the origin's messages, in all channels, that the sender has taken since its last report.
+        bytes: u64,
+    },
 }
 
 /// The status that a neighbor reports about itself, such as its uptime and whether it is a custodian.
@@ -182,6 +196,8 @@ impl Extension {
             | Self::PullChunks(_)
             | Self::Want(_)
             | Self::Awaited { .. }
+            | Self::AlsoCalled { .. }
+            | Self::Progress { .. }
             | Self::Mute(_)
             | Self::Unmute => Features::SWARM,
         }
@@ -230,6 +246,10 @@ impl Extension {
             Self::Mute(stream) => Kind::Mute(stream.to_proto()),
             Self::Unmute => Kind::Unmute(proto::Unmute {}),
             Self::Want(messages) => Kind::Want(messages.to_proto()),
+            Self::AlsoCalled { nonce, ranges } => {
+                Kind::AlsoCalled(proto::AlsoCalled { nonce: *nonce, ranges: ranges_to_proto(ranges) })
+            }
+            &Self::Progress { nonce, bytes } => Kind::Progress(proto::Progress { nonce, bytes }),
             Self::Awaited { nonce, member } => Kind::Awaited(proto::Awaited {
                 nonce: *nonce,
                 member: Bytes::copy_from_slice(member.as_bytes()),
@@ -295,6 +315,11 @@ impl Extension {
             Kind::Awaited(proto::Awaited { nonce, member }) => {
                 Self::Awaited { nonce, member: NodeId::decode("member", &member)? }
             }
+            Kind::AlsoCalled(proto::AlsoCalled { nonce, ranges }) => {
+                limit("ranges", ranges.len(), EXTENSION_STREAMS_MAX)?;
+                Self::AlsoCalled { nonce, ranges: ranges_from_proto(&ranges)? }
+            }
+            Kind::Progress(proto::Progress { nonce, bytes }) => Self::Progress { nonce, bytes },
             Kind::Have(proto::Have { batches }) => {
                 limit("batches", batches.len(), EXTENSION_STREAMS_MAX)?;
                 Self::Have(ranges_from_proto(&batches)?)
@@ -386,6 +411,8 @@ mod tests {
             Extension::Have(ranges.clone()),
             Extension::Want(ranges[0].clone()),
             Extension::Awaited { nonce: 7, member: NodeId::from_bytes([3; 32]) },
+            Extension::AlsoCalled { nonce: 7, ranges: ranges.clone() },
+            Extension::Progress { nonce: 7, bytes: 1 << 40 },
             Extension::Mute(stream.clone()),
             Extension::Unmute,
             Extension::TimelineRequest(stream),

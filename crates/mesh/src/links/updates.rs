@@ -158,6 +158,9 @@ impl Links {
                     Some(Paced::Repeatable(Paced::bytes(positions.iter().map(|at| &at.stream))))
                 }
                 Extension::Want(messages) => Some(Paced::Repeatable(Paced::bytes([messages.stream()]))),
+                Extension::AlsoCalled { ranges, .. } => {
+                    Some(Paced::Essential(Paced::bytes(ranges.iter().map(StreamRange::stream))))
+                }
                 Extension::Have(batches) => {
                     Some(Paced::Repeatable(Paced::bytes(batches.iter().map(StreamRange::stream))))
                 }

@@ -13,6 +13,7 @@ use crate::time::Time;
 
 impl Node {
     pub(super) fn on_extension(&mut self, now: Time, from: LinkId, payload: Bytes) {
+        let bytes = payload.len();
         let extension = match Extension::decode(payload) {
             Ok(Some(Extension::EpochNotice(notice))) => {
                 return self.epochs.on_epoch_notice(&mut epochs_env!(self), now, from, notice);
@@ -27,6 +28,11 @@ impl Node {
             .is_some_and(|link| link.carries_floods() && link.features.contains(extension.feature()));
         if !allowed {
             return self.violation(now, from, "an extension frame on a link without its feature");
+        }
+        if let Extension::Have(ranges) | Extension::AlsoCalled { ranges, .. } = &extension {
+            for range in ranges {
+                self.publish.note_arrival(range.stream().origin, bytes / ranges.len());
+            }
         }
         match extension {
             Extension::Status(status) => self.on_peer_status(now, from, status),
@@ -60,6 +66,10 @@ impl Node {
             }
             Extension::Want(messages) => self.broadcast.on_want(&mut broadcast_env!(self), from, &messages),
             Extension::Awaited { nonce, member } => self.publish.on_awaited(from, nonce, member),
+            Extension::AlsoCalled { nonce, ranges } => {
+                self.publish.on_also_called(&self.links, from, nonce, ranges);
+            }
+            Extension::Progress { nonce, bytes } => self.publish.on_progress(from, nonce, bytes),
             Extension::Mute(stream) => self.best_effort.on_mute(&self.links, now, from, stream),
             Extension::Unmute => self.best_effort.on_unmute(from),
             Extension::Select { serial, channels } => {

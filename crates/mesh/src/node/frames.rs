@@ -211,6 +211,13 @@ impl Node {
         if link.purpose != LinkPurpose::Neighbor {
             return self.violation(now, id, "a flood on a link for direct messages");
         }
+        match &frame {
+            DataFrame::Flood(flood) => {
+                self.publish.note_arrival(flood.stream.origin, flood.batch.encoded().len())
+            }
+            DataFrame::Chunk(chunk) => self.publish.note_arrival(chunk.stream.origin, chunk.data.len()),
+            DataFrame::Local(_) | DataFrame::Volatile(_) | DataFrame::Large(_) => {}
+        }
         match frame {
             DataFrame::Flood(flood) if flood.route == Route::History => {
                 self.history.on_history_flood(&mut history_env!(self), now, id, flood);

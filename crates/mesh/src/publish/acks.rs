@@ -44,6 +44,8 @@ pub(crate) struct Receiver {
     pub(super) lag: Lag,
     /// Rate limit for the roll calls (requests for aggregated acknowledgements) that the neighbor sends.
     pub(super) calls: TokenBucket,
+    /// The nonce of the neighbor's next roll call, and the further messages that it covers.
+    pub(super) also_called: Option<(u64, Vec<StreamRange>)>,
     /// Rate limit for custody requests from the neighbor.
     ///
     /// A neighbor without `Features::CUSTODY` sends no such requests. In that case, the bucket limits how
@@ -59,6 +61,7 @@ impl Default for Receiver {
             progress: Time::ZERO,
             lag: Lag::default(),
             calls: TokenBucket::default(),
+            also_called: None,
             requests: TokenBucket::default(),
         }
     }

@@ -24,9 +24,10 @@ use super::{Env, Publisher};
 use crate::config::Config;
 use crate::input::LinkId;
 use crate::publish_error::PublishError;
+use crate::time::Time;
 
-/// Threshold for the number of channels that each get their own roll calls. If more of this node's channels
-/// await a roll call, one call covers several of them. The reason is that a neighbor forwards only 1024 roll
+/// Threshold for the number of channels that each get their own roll calls. If this node has more
+/// channels, one call covers several of them. The reason is that a neighbor forwards only 1024 roll
 /// calls per second.
 pub(super) const SEPARATE_CALLS_MAX: usize = 64;
 
@@ -55,10 +56,6 @@ pub(crate) struct Publishing {
     /// Number of channels in which this node has published a reliable message in this epoch, including
     /// channels whose send state was freed.
     pub(super) streams: usize,
-    /// The size of `uncalled`, the set of channels that await a roll call, after it was last compacted. To
-    /// compact the set, `note_flooded` moves the unacknowledged bytes of many channels to one channel, so
-    /// that a single roll call covers them. It does so again once the set has grown by `SEPARATE_CALLS_MAX`.
-    unmerged: usize,
     /// The neighbors whose acknowledgements the publish window waits for, as of its last update. If this set
     /// changes, the acknowledged position of every busy channel must be recomputed.
     pub(super) waited_for: Vec<LinkId>,
@@ -107,7 +104,7 @@ impl Load {
             busy,
             idle: !busy,
             uncommitted,
-            uncalled: outgoing.spread.flooded > outgoing.spread.called,
+            uncalled: outgoing.spread.uncalled_bytes() > 0,
         }
     }
 }
@@ -216,36 +213,14 @@ impl Publishing {
 
     /// Counts a sent batch against the mesh-wide flow control window. Its bytes stay in that window until a
     /// roll call confirms that the members have received them.
-    ///
-    /// If many channels are waiting for a roll call, their unconfirmed bytes are transferred to this batch's
-    /// channel. One roll call can then confirm all of them, because they were sent before this batch and
-    /// along the same route.
-    ///
-    /// The bytes of a channel whose roll call is still open are not transferred, because a slow consumer of
-    /// that channel may be delaying the call. Nor are those of a swarmed one, which later batches overtake.
-    pub(super) fn note_flooded(&mut self, channel: &ChannelName, last: Sequence, bytes: u64) {
+    pub(super) fn note_flooded(&mut self, now: Time, channel: &ChannelName, last: Sequence, bytes: u64) {
         let priority = self.priority(channel);
         // No window waits for a live feed's calls, so they must not cover other channels.
         let adopts = self.channels.get(channel).is_some_and(|outgoing| outgoing.max_delay.is_none());
-        let mut adopted = if adopts { std::mem::take(&mut self.orphaned[priority as usize]) } else { 0 };
-        self.unmerged = self.unmerged.min(self.uncalled.len());
-        if adopts && self.uncalled.len() >= self.unmerged + SEPARATE_CALLS_MAX {
-            for other in self.uncalled.clone() {
-                let merge = |outgoing: &mut Outgoing| {
-                    let is_mergeable = outgoing.priority == priority && !outgoing.has_unread_swarmed();
-                    let spread = &mut outgoing.spread;
-                    if is_mergeable && spread.reached == spread.called {
-                        adopted += std::mem::replace(&mut spread.flooded, spread.called) - spread.called;
-                    }
-                };
-                self.update(&other, merge);
-            }
-            self.unmerged = self.uncalled.len();
-        }
+        let adopted = if adopts { std::mem::take(&mut self.orphaned[priority as usize]) } else { 0 };
         self.update(channel, |outgoing| {
             outgoing.flooded = last;
-            outgoing.spread.flooded += bytes + adopted;
-            outgoing.spread.own_uncalled += bytes;
+            outgoing.spread.note_sent(now, bytes + adopted);
         });
     }
 
@@ -313,6 +288,10 @@ impl Publishing {
     /// acknowledgements).
     pub(super) fn uncalled(&self) -> impl Iterator<Item = (&ChannelName, &Outgoing)> {
         self.uncalled.iter().filter_map(|channel| self.channels.get_key_value(channel))
+    }
+
+    pub(super) fn uncalled_count(&self) -> usize {
+        self.uncalled.len()
     }
 
     pub(super) const fn unconfirmed_bytes(&self) -> usize {
@@ -392,7 +371,7 @@ impl Publisher {
         for channel in self.publishing.idle.clone() {
             let Some(outgoing) = self.publishing.channels.get_mut(&channel) else { continue };
             outgoing.idle_sweeps = outgoing.idle_sweeps.saturating_add(1);
-            if outgoing.idle_sweeps > IDLE_SWEEPS && outgoing.spread.reached == outgoing.spread.called {
+            if outgoing.idle_sweeps > IDLE_SWEEPS && !outgoing.spread.awaits_answer() {
                 self.publishing.release(&channel);
                 env.broadcast.remove_acks(env.links, &channel);
             }

@@ -126,12 +126,6 @@ struct Backlog {
     is_mesh_late: bool,
 }
 
-impl ChannelRate {
-    pub(super) const fn last_swarmed(&self) -> Sequence {
-        self.last_swarmed
-    }
-}
-
 impl Default for Congestion {
     fn default() -> Self {
         Self {
@@ -258,8 +252,7 @@ impl Publisher {
         };
         let stream = env.cx.own_stream(channel);
         // A roll call crosses the whole mesh twice, so it gets a second more.
-        let mut calls =
-            self.roll_calls.iter().filter(|call| !call.count && *call.messages.stream() == stream);
+        let is_late = |since| now.since(since) >= SECOND + ack_timeout(env);
         // What a node publishes before it has a neighbor reaches the mesh as one burst. An outbox needs it in batches.
         let is_alone = is_alone(env);
         // The batches of a live feed wait for a link instead, which skips those that are too old.
@@ -268,7 +261,7 @@ impl Publisher {
             bytes: outgoing.gathered_bytes(),
             has_unseeded: may_wait && env.broadcast.has_unseeded(&stream),
             is_chunked: outgoing.next_size().is_some_and(is_sent_in_chunks),
-            is_mesh_late: is_alone || calls.any(|call| now.since(call.since) >= SECOND + ack_timeout(env)),
+            is_mesh_late: is_alone || outgoing.spread.oldest_call().is_some_and(is_late),
         };
         let congestion = &mut publishing.congestion;
         let sending = congestion.decide(now, &outgoing.rate, backlog);

@@ -37,8 +37,10 @@ pub(crate) use self::custody::backfill::BACKFILL_NONCE;
 pub use self::custody::role::Role;
 pub use self::outgoing::Unsent;
 use self::receipts::aggregation::{AckAggregation, CALLS_MAX};
+use self::receipts::flow::OwnCalls;
 use self::receipts::queries::DeliveryQueries;
 pub use self::receipts::queries::TooManyCounts;
+use self::receipts::stragglers::Intake;
 pub use self::window::Priority;
 use crate::best_effort::BestEffort;
 use crate::broadcast::Broadcast;
@@ -56,6 +58,8 @@ pub(crate) struct Publisher {
     roll_calls: AckAggregation,
     /// The member that blocked publishes waited for at the last tick of the roll calls.
     awaited: Option<NodeId>,
+    own_calls: OwnCalls,
+    intake: Intake,
     queries: DeliveryQueries,
     custody: Custody,
     peers: PerLink<Receiver>,

@@ -13,6 +13,7 @@ use peerchannel_wire::{Attributes, Batch, Body, Predecessor, Sequence, UnsignedB
 use super::budget::Cost;
 use super::congestion::{ChannelRate, Sending};
 use super::hold::Held;
+use super::receipts::progress::MeshProgress;
 use super::window::Priority;
 use crate::time::Time;
 
@@ -136,22 +137,6 @@ pub(crate) struct Outgoing {
     pub(super) idle_sweeps: u8,
 }
 
-/// The progress of one of this node's streams through the whole mesh, as byte offsets. Bytes are counted as
-/// in the publish window, where small messages have a minimum cost.
-#[derive(Debug, Default)]
-pub(crate) struct MeshProgress {
-    /// Total bytes that this node has sent in the channel. When one roll call is to cover several channels,
-    /// their unacknowledged bytes are transferred to the total of the channel that the call names.
-    pub(super) flooded: u64,
-    /// Byte offset up to which a mesh-wide acknowledgement (roll call) has been requested.
-    pub(super) called: u64,
-    /// Byte offset that all members have acknowledged, not counting slow members.
-    pub(super) reached: u64,
-    /// Bytes that this node has sent in this channel since the channel's last roll call. Bytes that are
-    /// transferred between channels to share a roll call affect only `flooded`, not this count.
-    pub(super) own_uncalled: u64,
-}
-
 /// Returns the bytes that a sent batch counts against the publish windows. Never zero.
 pub(super) fn window_cost(batch: &Batch) -> u64 {
     let cost = |body: &Body| match body {
@@ -165,7 +150,8 @@ pub(super) fn window_cost(batch: &Batch) -> u64 {
 impl Outgoing {
     /// Creates the state of a channel whose messages up to `last` are all committed and acknowledged.
     pub(super) fn after(last: Sequence) -> Self {
-        Self { accepted: last, flooded: last, committed: last, confirmed: last, ..Self::default() }
+        let spread = MeshProgress::after(last);
+        Self { accepted: last, flooded: last, committed: last, confirmed: last, spread, ..Self::default() }
     }
 
     /// Queues a message and returns its sequence.
@@ -235,7 +221,7 @@ impl Outgoing {
 
     /// Returns the accepted bytes that some member has yet to acknowledge.
     pub(super) const fn unreached_bytes(&self) -> u64 {
-        self.spread.flooded - self.spread.reached + self.gathered_bytes as u64
+        self.spread.unreached_bytes() + self.gathered_bytes as u64
     }
 
     /// Returns the last message that is in a batch.
@@ -337,9 +323,6 @@ impl Outgoing {
         self.flooded = self.accepted;
         (self.priority, self.follows) = (old.priority, old.follows);
         self.max_delay = old.max_delay;
-        // The byte count continues, because open roll calls refer to it.
-        let sent = old.spread.flooded;
-        self.spread = MeshProgress { flooded: sent, called: sent, reached: sent, own_uncalled: 0 };
         for message in messages {
             self.accept(message);
         }
@@ -364,11 +347,6 @@ impl Outgoing {
     /// pass it on too late for them.
     pub(super) const fn seed_position(&self) -> Sequence {
         if self.max_delay.is_some() { self.committed } else { self.confirmed }
-    }
-
-    /// Returns whether a reader may still lack a swarmed message.
-    pub(super) fn has_unread_swarmed(&self) -> bool {
-        self.rate.last_swarmed() > self.read
     }
 
     /// Records that all readers have the messages up to `through`, so that the window need not wait for other neighbors.

@@ -334,13 +334,14 @@ impl Publisher {
         self.publishing.budget.note_signed(cost);
         self.publishing.congestion.note_signed(&batch);
         env.cx.stats.batches_sent += 1;
-        self.publishing.note_flooded(channel, batch.last(), window_cost(&batch));
+        let bytes = window_cost(&batch);
+        self.publishing.note_flooded(now, channel, batch.last(), bytes);
         let last = batch.last();
         let required = self.publishing.position(channel, Outgoing::seed_position).unwrap_or_default();
         let flood = env.broadcast.send_own(&mut broadcast_env!(env), now, channel, batch, required);
         self.publishing.budget.note_sent(&flood);
         self.start_slow_check(env, now);
-        self.call_after_batch(env, now, channel);
+        self.call_after_batch(env, now, channel, bytes);
         self.poll_queries(env, now);
         if commits_alone(env) {
             self.commit(env, now, channel, last);

@@ -10,7 +10,7 @@ use peerchannel_wire::limits::INTERACTIVE_BODY_MAX;
 use peerchannel_wire::{ChannelName, Features};
 
 use super::outgoing::Outgoing;
-use super::receipts::queries::call_interval;
+use super::receipts::flow::call_interval;
 use super::{Env, Publisher};
 use crate::broadcast::is_sent_in_chunks;
 use crate::context::Context;

@@ -3,7 +3,8 @@
 //! The store holds a ring of batches for each stream, and the latest value of each key. When the store is
 //! full, it evicts the oldest batch of the publisher that uses the most bytes (longest queue drop; Suter et
 //! al., 1998), but spares the most recent batches. A busy publisher therefore cannot displace the messages of a few
-//! quiet ones, and many quiet ones cannot displace those that are in flight (docs/protocol.md section 4.8).
+//! quiet ones, and many quiet ones cannot displace those that are in flight. Batches that a slow reader still lacks get a
+//! second chance, so that their publisher's other channels do not displace them (docs/protocol.md section 4.8).
 //!
 //! # Invariants
 //! - Accounted memory never exceeds `Config::retention_bytes`.
@@ -85,6 +86,8 @@ pub(crate) struct Store {
     origins: BTreeMap<NodeId, usize>,
     // Invariant: one entry per origin, with its bytes.
     largest: BTreeSet<(usize, NodeId)>,
+    /// The first message that a reader may lack, for each stream whose publisher waits for one.
+    awaited: BTreeMap<StreamId, Sequence>,
     values: Values,
     /// Newly stored batches that the driver has not collected yet. `None` unless this node is an archive.
     journal: Option<Vec<LoggedBatch>>,
@@ -102,6 +105,7 @@ impl Store {
             fronts: BTreeMap::new(),
             origins: BTreeMap::new(),
             largest: BTreeSet::new(),
+            awaited: BTreeMap::new(),
             values: Values::new(limit / 8 * VALUES_EIGHTHS),
             journal: None,
             verifier: None,
@@ -145,6 +149,11 @@ impl Store {
     /// Returns the total bytes of all batches ever stored.
     pub(crate) const fn kept(&self) -> u64 {
         self.kept
+    }
+
+    /// Sets the first message that a reader may lack, for each stream whose publisher waits for one.
+    pub(crate) fn set_awaited(&mut self, awaited: BTreeMap<StreamId, Sequence>) {
+        self.awaited = awaited;
     }
 
     /// Returns a lower bound on the bytes that `origin` can have in the store before its batches are evicted.
@@ -400,8 +409,32 @@ impl Store {
         while self.bytes() > self.limit {
             let Some(origin) = self.origin_to_shrink() else { return };
             let Some((stream, first)) = self.oldest(origin) else { return };
-            self.remove(&stream, first);
+            if !self.spare_if_awaited(&stream, first) {
+                self.remove(&stream, first);
+            }
         }
+    }
+
+    /// Moves a stream to the end of the eviction order, if a reader may lack its first batch.
+    ///
+    /// The newest quarter of the origin's bytes may be in flight to other readers, so a stream is not moved past that.
+    fn spare_if_awaited(&mut self, stream: &StreamId, first: Sequence) -> bool {
+        if self.awaited.get(stream).is_none_or(|awaited| first < *awaited) {
+            return false;
+        }
+        let share = self.origins.get(&stream.origin).copied().unwrap_or(0) as u64;
+        let recent_from = self.kept.saturating_sub(share / 4);
+        let Some(ring) = self.rings.get_mut(stream) else { return false };
+        let before = ring.first_age();
+        if before >= Some(recent_from) {
+            return false;
+        }
+        ring.spare(self.kept);
+        let after = ring.first_age();
+        // No two streams may have the same place in `fronts`.
+        self.kept += 1;
+        self.move_front(stream, before, after);
+        true
     }
 
     /// Returns the origin with the most bytes among those that have a batch which is not recent.
@@ -423,7 +456,7 @@ impl Store {
     }
 
     /// Returns the batch of `origin` to evict next. The candidates are the first batch of each of the
-    /// origin's streams, and the one that was stored earliest is chosen.
+    /// origin's streams, and the one that was stored or spared earliest is chosen.
     fn oldest(&self, origin: NodeId) -> Option<(StreamId, Sequence)> {
         let (_, stream) = self.fronts.range((origin, 0)..=(origin, u64::MAX)).next()?;
         let entry = self.rings.get(stream)?.iter().next()?;
@@ -559,6 +592,29 @@ mod tests {
         assert!(ring.find(&stream(1), seq(1)).is_some(), "the quiet origin keeps its message");
         assert!(ring.find(&stream(2), seq(1)).is_none());
         assert!(ring.find(&stream(2), seq(30)).is_some());
+    }
+
+    #[test]
+    fn awaited_batches_outlast_those_of_the_origins_other_channels() {
+        let mut store = Store::new(100_000);
+        let camera = StreamId { channel: ChannelName::new("camera").unwrap(), ..stream(1) };
+        (1..=30).for_each(|first| store.keep(&stream(2), retained(first, &[1000])));
+        (1..=20).for_each(|first| store.keep(&stream(1), retained(first, &[1000])));
+        store.set_awaited(BTreeMap::from([(stream(1), seq(6))]));
+        (1..=500).for_each(|first| store.keep(&camera, retained(first, &[1000])));
+        assert!(store.find(&stream(1), seq(5)).is_none());
+        assert!((6..=20).all(|first| store.find(&stream(1), seq(first)).is_some()));
+        assert!(store.find(&camera, seq(495)).is_some());
+    }
+
+    #[test]
+    fn store_stays_within_its_limit_if_everything_is_awaited() {
+        let mut store = Store::new(10_000);
+        store.set_awaited(BTreeMap::from([(stream(1), seq(1))]));
+        for first in 1..=100 {
+            store.keep(&stream(1), retained(first, &[1000]));
+            assert!(store.bytes() <= 10_000 && store.find(&stream(1), seq(first)).is_some());
+        }
     }
 
     #[test]

@@ -24,6 +24,8 @@ pub(super) struct Ring {
     entries: BTreeMap<Sequence, Entry>,
     /// The publish time of the last batch. Cached, because a history request ranks all streams by it.
     newest_ms: u64,
+    /// The position in the store's insertion order at which eviction last skipped this stream, or 0.
+    spared_at: u64,
 }
 
 impl Ring {
@@ -52,9 +54,14 @@ impl Ring {
         self.range(..=sequence).next_back().filter(|entry| entry.retained.batch.last() >= sequence)
     }
 
-    /// Returns the position of this stream's first batch in the store's insertion order.
+    /// Returns the position of this stream's first batch in the store's eviction order.
     pub(super) fn first_age(&self) -> Option<u64> {
-        self.iter().next().map(|entry| entry.age)
+        self.iter().next().map(|entry| entry.age.max(self.spared_at))
+    }
+
+    /// Makes all batches count as if they had been stored at `age`.
+    pub(super) const fn spare(&mut self, age: u64) {
+        self.spared_at = age;
     }
 
     pub(super) const fn newest_ms(&self) -> u64 {

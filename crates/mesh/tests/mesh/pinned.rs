@@ -23,9 +23,9 @@ const STEPS: usize = 400;
 
 /// The pinned runs, each as (seed, number of nodes, expected transcript hash).
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0xf443_6750_1711_3ca7),
-    (2, 14, 0x804e_7b53_caa4_23de),
-    (3, 20, 0xe916_71f9_2935_0292),
+    (1, 5, 0xd0d9_167b_24ae_7ead),
+    (2, 14, 0x51a0_273c_a362_f5c2),
+    (3, 20, 0x7013_4b51_04e3_db55),
     (4, 32, 0x6f27_3766_6ad9_550b),
 ];
 

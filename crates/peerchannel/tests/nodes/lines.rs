@@ -17,14 +17,14 @@ use crate::world::{next_message, within};
 const SIZE: usize = 8000;
 
 /// Bits per second of every line, in both directions.
-const RATE: u64 = 10_000_000;
+pub(crate) const RATE: u64 = 10_000_000;
 
-struct Homes {
-    network: Network,
-    members: Vec<Mesh>,
+pub(crate) struct Homes {
+    pub(crate) network: Network,
+    pub(crate) members: Vec<Mesh>,
 }
 
-fn address(index: usize) -> SocketAddr {
+pub(crate) fn address(index: usize) -> SocketAddr {
     SocketAddr::from(([192, 0, 2, u8::try_from(index).unwrap() + 1], 4000))
 }
 
@@ -41,7 +41,7 @@ impl Homes {
         Self::with_config(count, loss, &config).await
     }
 
-    async fn with_config(count: usize, loss: f64, config: &Config) -> Self {
+    pub(crate) async fn with_config(count: usize, loss: f64, config: &Config) -> Self {
         Self::with_features(count, loss, config, Features::SUPPORTED).await
     }
 
@@ -90,7 +90,13 @@ impl Homes {
         self.spread_of_size(2000, channels, messages, rate).await
     }
 
-    async fn spread_of_size(&self, size: usize, channels: u32, messages: u32, rate: u32) -> Duration {
+    pub(crate) async fn spread_of_size(
+        &self,
+        size: usize,
+        channels: u32,
+        messages: u32,
+        rate: u32,
+    ) -> Duration {
         let mut receiving = JoinSet::new();
         for mesh in &self.members[1..] {
             let mut subscription = mesh.subscribe_matching("c/#").unwrap();

@@ -2,6 +2,7 @@
 //! simulated network.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "helpers of tests")]
 
+mod backpressure;
 mod certificates;
 mod chat;
 #[cfg(all(feature = "json", feature = "cbor"))]

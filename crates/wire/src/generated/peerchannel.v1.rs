@@ -1647,7 +1647,7 @@ impl ExpulsionsKind {
 pub struct Extension {
     #[prost(
         oneof = "extension::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
+        tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25"
     )]
     pub kind: ::core::option::Option<extension::Kind>,
 }
@@ -1710,6 +1710,10 @@ pub mod extension {
         /// Requests offered chunks, in addition to those requested before.
         #[prost(message, tag = "23")]
         PullChunks(super::ChunkIds),
+        #[prost(message, tag = "24")]
+        AlsoCalled(super::AlsoCalled),
+        #[prost(message, tag = "25")]
+        Progress(super::Progress),
     }
 }
 /// Offers swarmed batches, which the receiver may pull. For their origin, it acknowledges them.
@@ -1745,6 +1749,23 @@ pub struct Awaited {
     /// The node id of the sender, or of a member behind it.
     #[prost(bytes = "bytes", tag = "2")]
     pub member: ::prost::bytes::Bytes,
+}
+/// Precedes a `RollCall`, and names messages of the same origin in other channels that it covers.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AlsoCalled {
+    #[prost(fixed64, tag = "1")]
+    pub nonce: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub ranges: ::prost::alloc::vec::Vec<StreamRange>,
+}
+/// Reports the progress of a sender that is behind in an open `RollCall` of the receiver.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Progress {
+    #[prost(fixed64, tag = "1")]
+    pub nonce: u64,
+    /// The bytes of the origin's messages, in all channels, that it has taken since its last report.
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
 }
 /// Announces that the sender sends one of its own batches to a single neighbor, which forwards the
 /// batch to the other neighbors.

@@ -32,7 +32,7 @@ use crate::time::Time;
 const DIGEST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum interval between two digests on a link, reached in an idle mesh.
-const DIGEST_INTERVAL_MAX: Duration = Duration::from_secs(30);
+pub(super) const DIGEST_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// Maximum interval between two digests on a low-power link. The first digests after a message still follow
 /// within seconds, so a lost message is found as soon as on other links.
@@ -44,7 +44,7 @@ const ACTIVE_WINDOW: Duration = Duration::from_secs(3);
 
 /// Maximum number of stream positions that a digest lists for one range of streams. A larger range is split
 /// into subranges.
-const LISTED_MAX: usize = 64;
+pub(super) const LISTED_MAX: usize = 64;
 
 /// Number of subranges into which a range of streams is split when two neighbors' fingerprints of that range
 /// differ.
@@ -190,7 +190,7 @@ impl LossRecovery {
             }
             return;
         }
-        if self.is_catching_up_from(now, id) {
+        if self.is_catching_up_from(now, id) || !self.own_comparisons.admit(env, parts, now) {
             return;
         }
         if let Some(fingerprint) = parts.streams.fingerprint_all(env, now, link) {
@@ -245,15 +245,14 @@ impl LossRecovery {
             match range.content {
                 DigestContent::Fingerprint(theirs) => {
                     let (from, until) = (range.from.as_ref(), range.until.as_ref());
+                    let is_whole = from.is_none() && until.is_none();
                     if self.is_catching_up_from(now, link)
+                        || (is_whole && !self.answered_comparisons.admit(env, parts, now))
                         || !self.may_compare(env, parts.streams, now, link, from, until)
                     {
                         break;
                     }
-                    if from.is_none()
-                        && until.is_none()
-                        && parts.streams.fingerprint_all(env, now, peer) == Some(theirs)
-                    {
+                    if is_whole && parts.streams.fingerprint_all(env, now, peer) == Some(theirs) {
                         self.postpone_digest(env, now, link);
                         self.test_neighbor(env, parts, now, link);
                         continue;

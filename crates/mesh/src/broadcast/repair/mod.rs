@@ -2,6 +2,7 @@
 
 mod backlog;
 mod catch_up;
+mod comparison_limit;
 mod detect;
 mod digest;
 mod pull;
@@ -18,6 +19,7 @@ use peerchannel_wire::StreamRange;
 
 use self::backlog::Backlog;
 pub(crate) use self::catch_up::send_ended_positions;
+use self::comparison_limit::ComparisonLimit;
 pub(crate) use self::detect::Advertised;
 pub(crate) use self::digest::request_positions;
 use self::pull_window::PullWindow;
@@ -41,6 +43,9 @@ pub(crate) struct LossRecovery {
     /// When the position of any stream last changed. Digests are sent more often for a while after such a
     /// change.
     active: Time,
+    /// Separate, so that the digests of one neighbor cannot keep this node from comparing with the others.
+    own_comparisons: ComparisonLimit,
+    answered_comparisons: ComparisonLimit,
     peers: PerLink<Neighbor>,
 }
 
@@ -87,7 +92,13 @@ struct Neighbor {
 
 impl LossRecovery {
     pub(crate) fn new(now: Time) -> Self {
-        Self { reorder_delay: Duration::ZERO, active: now, peers: PerLink::default() }
+        Self {
+            reorder_delay: Duration::ZERO,
+            active: now,
+            own_comparisons: ComparisonLimit::default(),
+            answered_comparisons: ComparisonLimit::default(),
+            peers: PerLink::default(),
+        }
     }
 
     pub(crate) fn remove_link(&mut self, id: LinkId) {

@@ -232,6 +232,12 @@ impl Downloads {
         self.sources.values().filter(|source| !source.pipeline.is_empty()).count() >= 2
     }
 
+    /// Returns whether pieces are on their way, apart from those of a single link that has stalled.
+    pub(crate) fn is_pulling(&self) -> bool {
+        self.is_pulling_widely()
+            || self.sources.values().any(|source| source.pipeline.expected().next().is_some())
+    }
+
     /// Returns when a pulled piece last arrived. Until then, the other offered pieces were waiting for their turn.
     pub(crate) const fn last_delivery(&self) -> Time {
         self.last_delivery

@@ -19,6 +19,7 @@ impl Node {
     /// The stream's publisher then slows down to the application's pace. It does so only while the
     /// application consumes at least `min_rate` bytes per second.
     pub fn set_consumed(&mut self, now: Time, stream: &StreamId, through: Option<Sequence>) {
+        self.publish.note_consumed(&self.broadcast, &self.store, stream, through);
         self.broadcast.set_consumed(stream, through);
         self.dispatch(now);
     }

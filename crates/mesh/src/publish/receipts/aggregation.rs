@@ -40,6 +40,8 @@ pub(crate) struct Downstream {
     /// The stream position at which the neighbor counts as caught up. It is this node's own position at the
     /// start of the rate measurement.
     goal: Sequence,
+    /// The bytes that the neighbor says it has taken during the measurement, in all channels of the origin.
+    taken: u64,
 }
 
 /// The result of measuring a neighbor's progress.
@@ -64,6 +66,7 @@ impl Downstream {
             from: None,
             heard: now,
             goal,
+            taken: 0,
         }
     }
 
@@ -98,6 +101,11 @@ impl Downstream {
     /// reach `here`, this node's current stream position.
     pub(in crate::publish) fn restart(&mut self, now: Time, here: Sequence) {
         (self.since, self.from, self.heard, self.goal) = (now, self.position, now, here);
+        self.taken = 0;
+    }
+
+    pub(super) const fn taken(&self) -> u64 {
+        self.taken
     }
 
     fn note_position(&mut self, position: Sequence, now: Time) {
@@ -115,15 +123,16 @@ pub(crate) struct Call {
     /// The link on which this node received the roll call, or `None` if this node started the call.
     pub(super) upstream: Option<LinkId>,
     pub(in crate::publish) messages: StreamRange,
+    /// The messages of the origin's other channels that a *shared* call covers.
+    pub(super) others: Vec<StreamRange>,
+    /// The number of `others`, from the first, that this node itself is done with.
+    pub(super) others_done: usize,
     /// This node's position in the stream when the call began.
     pub(super) had: Sequence,
     /// Whether the origin wants the number of members that have the messages.
     pub(in crate::publish) count: bool,
     pub(in crate::publish) since: Time,
     pub(super) asked: Vec<Downstream>,
-    /// The stream's byte offset that counts as acknowledged once the call completes. Used only if this node
-    /// started the call.
-    pub(in crate::publish) bytes: u64,
     /// The total number of bytes that this node had ever added to its retention when the roll call began. The
     /// difference between two calls shows how much data a neighbor missed between them.
     pub(super) kept: u64,
@@ -134,6 +143,37 @@ pub(crate) struct Call {
 }
 
 impl Call {
+    pub(super) fn is_shared(&self) -> bool {
+        !self.others.is_empty()
+    }
+
+    pub(super) fn origin(&self) -> NodeId {
+        self.messages.stream().origin
+    }
+
+    /// Iterates over all messages that the call covers.
+    pub(super) fn ranges(&self) -> impl Iterator<Item = &StreamRange> {
+        self.others.iter().chain([&self.messages])
+    }
+
+    /// Returns the messages that this node checks next: the first of `others` that it is not done with, or `messages`.
+    pub(super) fn next_range(&self) -> &StreamRange {
+        self.others.get(self.others_done).unwrap_or(&self.messages)
+    }
+
+    /// Returns what a position in the call's stream counts as in this call.
+    ///
+    /// In a shared call it also stands for the other channels, so it is zero until this node is done with those.
+    pub(super) fn gate(&self, position: Sequence) -> Sequence {
+        if self.others_done < self.others.len() {
+            Sequence::ZERO
+        } else if self.is_shared() {
+            position.min(self.messages.last())
+        } else {
+            position
+        }
+    }
+
     /// Returns the number of downstream members that have the call's messages. Only the subtrees of links for
     /// which `counts` returns `true` are included.
     pub(super) fn downstream_members(&self, counts: impl Fn(LinkId) -> bool) -> u32 {
@@ -179,6 +219,7 @@ pub(crate) struct AckAggregation {
     // Both lists are oldest first, and hold at most `CALLS_MAX` calls each.
     open: Vec<Call>,
     ended: VecDeque<Ended>,
+    next_awaited_poll: Time,
 }
 
 impl AckAggregation {
@@ -202,18 +243,13 @@ impl AckAggregation {
         self.open.iter().find(|call| call.nonce == nonce)
     }
 
+    pub(super) fn get_mut(&mut self, nonce: u64) -> Option<&mut Call> {
+        self.open.iter_mut().find(|call| call.nonce == nonce)
+    }
+
     /// Returns whether a call is open or recently ended.
     pub(super) fn knows(&self, nonce: u64) -> bool {
         self.get(nonce).is_some() || self.ended.iter().any(|ended| ended.nonce == nonce)
-    }
-
-    /// Returns this node's latest open flow control call about earlier messages of the same stream as `call`.
-    pub(super) fn earlier_local_mut(&mut self, call: &Call) -> Option<&mut Call> {
-        self.open.iter_mut().rev().find(|open| {
-            let is_earlier = open.messages.stream() == call.messages.stream()
-                && open.messages.last() < call.messages.last();
-            is_earlier && open.upstream.is_none() && !open.count
-        })
     }
 
     /// Returns the stream of a call that has recently ended.
@@ -287,19 +323,54 @@ impl AckAggregation {
         let asked = call.asked.iter_mut().find(|asked| asked.link == from && !asked.complete)?;
         asked.members = asked.members.max(members);
         asked.complete = complete;
+        asked.note_position(position, now);
         let (since, stream, last) = (call.since, call.messages.stream().clone(), call.messages.last());
         self.note_position(from, &stream, position, now);
         Some((since, last))
     }
 
     /// Updates a neighbor's position in all open roll calls about a stream. The neighbor reports its position
-    /// once per stream, not once per call.
+    /// once per stream, except in shared calls, where it also stands for the other channels.
     fn note_position(&mut self, from: LinkId, stream: &StreamId, position: Sequence, now: Time) {
-        for call in self.open.iter_mut().filter(|call| call.messages.stream() == stream) {
+        for call in self.open.iter_mut().filter(|call| call.messages.stream() == stream && !call.is_shared())
+        {
             for asked in call.asked.iter_mut().filter(|asked| asked.link == from) {
                 asked.note_position(position, now);
             }
         }
+    }
+
+    /// Credits a neighbor with `bytes`, in all open roll calls of the origin of the call `nonce`.
+    pub(super) fn note_progress(&mut self, from: LinkId, nonce: u64, bytes: u64) {
+        // The neighbor reports under its oldest call, which may have ended here without it.
+        let ended = || self.ended.iter().rev().find(|ended| ended.nonce == nonce);
+        let origin = self.get(nonce).map(Call::origin).or_else(|| ended().map(|ended| ended.stream.origin));
+        for call in self.open.iter_mut().filter(|call| Some(call.origin()) == origin) {
+            for asked in call.asked.iter_mut().filter(|asked| asked.link == from) {
+                asked.taken = asked.taken.saturating_add(bytes);
+            }
+        }
+    }
+
+    /// Returns the first message of each stream that a flow control call has covered for at least `interval`. While calls
+    /// are open, it does so only once per `interval`.
+    pub(super) fn poll_awaited(
+        &mut self,
+        now: Time,
+        interval: Duration,
+    ) -> Option<BTreeMap<StreamId, Sequence>> {
+        if now < self.next_awaited_poll && !self.open.is_empty() {
+            return None;
+        }
+        self.next_awaited_poll = now + interval;
+        let mut awaited = BTreeMap::new();
+        let old = self.open.iter().filter(|call| !call.count && now.since(call.since) >= interval);
+        for range in old.flat_map(Call::ranges) {
+            if !awaited.contains_key(range.stream()) {
+                awaited.insert(range.stream().clone(), range.first());
+            }
+        }
+        Some(awaited)
     }
 
     /// Stops waiting for roll call answers from a neighbor whose link was lost. Returns the nonces of the
@@ -339,7 +410,8 @@ mod tests {
             count: true,
             since: at(0),
             asked: asked.iter().map(|link| Downstream::new(LinkId(*link), at(0), seq(10))).collect(),
-            bytes: 0,
+            others: Vec::new(),
+            others_done: 0,
             kept: 0,
             reported: (Sequence::ZERO, 0),
         }

@@ -12,14 +12,14 @@
 //! A neighbor on a saturated line misses pings too. So only one silence is excused, of a neighbor that kept up until
 //! then, and afterwards the neighbor may catch up but not fall further behind.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use peerchannel_wire::limits::BATCH_BYTES_MAX;
-use peerchannel_wire::{ControlFrame, Receipt};
+use peerchannel_wire::{ControlFrame, Receipt, Sequence, StreamId};
 
 use super::aggregation::{CALLS_MAX, Call};
-use super::queries::call_interval;
+use super::flow::call_interval;
 use crate::context::Timer;
 use crate::input::LinkId;
 use crate::links::Link;
@@ -60,6 +60,8 @@ pub(crate) struct Lag {
     allowance: u64,
     /// The roll calls that ended without the neighbor's answer, oldest first.
     excused: VecDeque<Excused>,
+    /// The first message that those calls cover, in each stream that was in retention then.
+    lacking: BTreeMap<StreamId, Sequence>,
 }
 
 #[derive(Debug)]
@@ -99,6 +101,9 @@ impl Lag {
     fn note_answer(&mut self, nonce: u64, tolerated: u64) {
         self.silent = false;
         self.excused.retain(|excused| excused.nonce != nonce);
+        if self.excused.is_empty() {
+            self.lacking.clear();
+        }
         if self.excused.back().is_none_or(|newest| self.bytes_at(newest.kept) <= tolerated) {
             self.is_behind = false;
         }
@@ -195,6 +200,16 @@ impl Publisher {
         lag.bytes_at(call.kept) + ahead + reserve <= room
     }
 
+    /// Adds the messages that lagging neighbors may lack to those that retention should keep.
+    pub(super) fn add_lacking(&self, env: &Env<'_>, awaited: &mut BTreeMap<StreamId, Sequence>) {
+        for link in env.links.flooding().filter(|link| self.peers.of(link).keeps_up && !link.intermittent) {
+            for (stream, first) in &self.peers.of(link).lag.lacking {
+                let earliest = awaited.entry(stream.clone()).or_insert(*first);
+                *earliest = (*first).min(*earliest);
+            }
+        }
+    }
+
     /// Records, for each lagging neighbor, that a roll call is ending without its answer.
     pub(super) fn note_excused(&mut self, env: &Env<'_>, call: &Call) {
         for link in call.pending_links().filter_map(|id| env.links.get(id)).filter(|_| !call.count) {
@@ -202,6 +217,11 @@ impl Publisher {
             if lag.is_lagging() && lag.excused.len() < CALLS_MAX {
                 lag.is_behind = true;
                 lag.excused.push_back(Excused { nonce: call.nonce, kept: call.kept, kept_at_position: None });
+                for range in
+                    call.ranges().filter(|range| env.store.peek(range.stream(), range.last()).is_some())
+                {
+                    lag.lacking.entry(range.stream().clone()).or_insert(range.first());
+                }
                 if lag.is_still_silent(link) {
                     lag.allowance = lag.bytes_at(call.kept);
                 }

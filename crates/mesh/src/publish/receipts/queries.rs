@@ -1,7 +1,4 @@
-//! The publisher's side of roll calls, which it uses for flow control and for delivery queries.
-//!
-//! Flow control limits the publisher to the speed of the members, not counting slow ones. A delivery query
-//! counts the members that have a message (docs/protocol.md section 4.6).
+//! Delivery queries, which use roll calls to count the members that have a message (docs/protocol.md section 4.6).
 
 use std::time::Duration;
 
@@ -9,22 +6,14 @@ use peerchannel_wire::{ChannelName, Features, RollCall, Route, Sequence, StreamR
 use thiserror::Error;
 
 use super::aggregation::Call;
+use super::progress::Purpose;
 use crate::broadcast::broadcast_env;
-use crate::context::{Context, Timer, TokenBucket};
+use crate::context::Timer;
 use crate::links::Link;
 use crate::output::Event;
 use crate::publish::channels::SEPARATE_CALLS_MAX;
-use crate::publish::outgoing::Outgoing;
-use crate::publish::window::Priority;
 use crate::publish::{Env, Publisher};
 use crate::time::Time;
-
-/// Number of roll calls made while one publish window's worth of bytes is sent. With several calls, the
-/// window reopens in small steps.
-const CALLS_PER_WINDOW: usize = 16;
-
-/// Minimum bytes published between roll calls: each call costs every member about 90 bytes.
-const CALL_INTERVAL_MIN: usize = 64 * 1024;
 
 /// Maximum number of pending delivery queries.
 const QUERIES_MAX: usize = 4096;
@@ -40,21 +29,13 @@ const BACKOFF_MIN: Duration = Duration::from_millis(250);
 /// The value is also the timeout for a query's roll call, which may be stuck waiting for a departed member.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// Maximum number of roll calls that this node starts per second, for each `Purpose`. The first limit is for
-/// calls that count the members that have a message. The second is for calls that free space in a full flow
-/// control window.
-///
-/// The limits apply only when this node publishes in many channels. Their sum stays below the 1024 calls per
-/// second that a neighbor forwards.
-const CALLS_PER_SECOND: [usize; 2] = [384, 128];
-
 /// Number of pending delivery queries above which they are checked only periodically (a guess). With more
 /// queries, checking all of them on every event costs too much.
 const MANY_QUERIES: usize = 64;
 
 /// Minimum interval between scans of the pending delivery queries. Applies only when there are many channels
 /// and many queries. A rate-limited roll call is also retried after this interval.
-const SCAN_INTERVAL: Duration = Duration::from_millis(10);
+pub(super) const SCAN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The error returned when too many delivery queries are pending. A delivery query counts the members that
 /// have a message. The field holds the maximum number of pending queries.
@@ -106,13 +87,6 @@ impl DeliveryQuery {
     }
 }
 
-/// Why a roll call is made.
-#[derive(Debug, Clone, Copy)]
-enum Purpose {
-    Query,
-    Window,
-}
-
 /// All pending delivery queries.
 #[derive(Debug, Default)]
 pub(crate) struct DeliveryQueries {
@@ -122,9 +96,6 @@ pub(crate) struct DeliveryQueries {
     is_flush_due: bool,
     /// Earliest time of the next scan, when there are many channels and many queries.
     next_scan: Time,
-    /// Rate limiters for this node's roll calls, indexed by `Purpose`. They apply only when this node
-    /// publishes in many channels.
-    calls: [TokenBucket; 2],
 }
 
 impl DeliveryQueries {
@@ -148,15 +119,7 @@ impl DeliveryQueries {
     }
 }
 
-/// Returns the bytes that an origin publishes between two roll calls.
-pub(in crate::publish) fn call_interval(cx: &Context) -> u64 {
-    let window = cx.config.publish_window_bytes;
-    (window / CALLS_PER_WINDOW).max(CALL_INTERVAL_MIN).min(window / 4) as u64
-}
-
 impl Publisher {
-    // ---- delivery queries --------------------------------------------------
-
     /// Implements `Node::count_members_with`.
     pub(crate) fn count_members_with(
         &mut self,
@@ -339,138 +302,12 @@ impl Publisher {
         if let Some((first, last)) = range
             && let Some(messages) = StreamRange::new(env.cx.own_stream(channel), first, last)
         {
-            self.start_local_call(env, now, RollCall { nonce, messages, route, count: true });
+            self.start_local_call(env, now, RollCall { nonce, messages, route, count: true }, Vec::new());
         }
     }
 
-    // ---- flow control ------------------------------------------------------
-
-    /// Starts a roll call once a channel has published another `call_interval` bytes.
-    pub(in crate::publish) fn call_after_batch(
-        &mut self,
-        env: &mut Env<'_>,
-        now: Time,
-        channel: &ChannelName,
-    ) {
-        let is_due = |Outgoing { spread, .. }: &Outgoing| {
-            (spread.flooded - spread.called).max(spread.own_uncalled) >= call_interval(env.cx)
-        };
-        if self.publishing.channels.get(channel).is_some_and(is_due) {
-            self.call_for_window(env, now, channel);
-        }
-        self.call_if_blocked(env, now);
-    }
-
-    /// Starts roll calls immediately if flow control is blocking the application's publishes. Skips channels
-    /// that still have unsent messages.
-    pub(in crate::publish) fn call_if_blocked(&mut self, env: &mut Env<'_>, now: Time) {
-        if !self.publishing.rejected.any() {
-            return;
-        }
-        let due = self.publishing.uncalled().filter(|(_, outgoing)| outgoing.flooded == outgoing.accepted);
-        let due: Vec<(&ChannelName, &Outgoing)> = due.collect();
-        // A call for each message of a quiet channel would triple its packets, and free almost nothing. But a large
-        // background message waits until no other is in flight.
-        let uncalled: u64 = due.iter().map(|(_, own)| own.spread.flooded - own.spread.called).sum();
-        let has_background = due.iter().any(|(_, own)| own.priority == Priority::Background);
-        if uncalled < call_interval(env.cx) / 8 && !has_background {
-            return;
-        }
-        for channel in due.into_iter().map(|(channel, _)| channel.clone()).collect::<Vec<_>>() {
-            if !self.may_call(env, now, Purpose::Window) {
-                return;
-            }
-            self.call_for_window(env, now, &channel);
-        }
-    }
-
-    /// Starts a flow control roll call for a channel's last sent message.
-    fn call_for_window(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) {
-        let last = self.publishing.position(channel, |own| own.flooded).unwrap_or_default();
-        let (nonce, route) = (env.cx.rng.number(), env.broadcast.own_route(&mut broadcast_env!(env), now));
-        if let Some(messages) = StreamRange::new(env.cx.own_stream(channel), last, last) {
-            self.start_local_call(env, now, RollCall { nonce, messages, route, count: false });
-        }
-    }
-
-    /// Returns whether the rate limit allows another roll call. If not, sets a timer to retry.
-    fn may_call(&mut self, env: &mut Env<'_>, now: Time, purpose: Purpose) -> bool {
-        let (bucket, rate) = (&mut self.queries.calls[purpose as usize], CALLS_PER_SECOND[purpose as usize]);
-        let may =
-            self.publishing.used() <= SEPARATE_CALLS_MAX || bucket.take(now, rate, Duration::from_secs(1));
-        if !may {
-            env.cx.timers.set_by(Timer::RollCalls, now + SCAN_INTERVAL);
-        }
-        may
-    }
-
-    /// Starts the roll calls that the rate limit deferred.
-    pub(super) fn resume_calls(&mut self, env: &mut Env<'_>, now: Time) {
-        if self.publishing.used() > SEPARATE_CALLS_MAX {
-            self.call_if_blocked(env, now);
-        }
-    }
-
-    /// Returns the size of the mesh-wide flow control window: the maximum bytes that this node may send ahead
-    /// of the slowest member. Members marked as slow are ignored.
-    ///
-    /// The size is normally twice that of the publish window, which waits only for neighbors.
-    /// Acknowledgements from the whole mesh take longer to arrive.
-    ///
-    /// The size is capped so that all bytes in flight fit in retention. Three quarters of retention are
-    /// divided equally among the active publishers. Each publisher uses only half of its share. The other
-    /// half allows for publishers that computed a larger share when fewer were active. The window always fits
-    /// two messages of the maximum size.
-    pub(in crate::publish) fn mesh_window(&self, cx: &Context) -> u64 {
-        self.mesh_window_for(cx, self.publishing.active_publishers.count())
-    }
-
-    /// Returns the mesh-wide window per publisher, for a given number of publishers.
-    pub(super) fn mesh_window_for(&self, cx: &Context, publishers: usize) -> u64 {
-        let share = cx.config.retention_bytes / 8 * 3 / publishers;
-        (cx.config.publish_window_bytes * 2).min(share).max(cx.config.max_message * 2) as u64
-    }
-
-    /// Returns whether at least an eighth of the mesh-wide window is free.
-    pub(in crate::publish) fn has_mesh_window_capacity(&self, cx: &Context) -> bool {
-        let window = self.mesh_window(cx);
-        self.publishing.unreached_bytes() <= window - window / 8
-    }
-
-    fn start_local_call(&mut self, env: &mut Env<'_>, now: Time, call: RollCall) {
-        let bytes = self.publishing.update(&call.messages.stream().channel, |outgoing| {
-            (outgoing.flooded == call.messages.last()).then(|| {
-                (outgoing.spread.called, outgoing.spread.own_uncalled) = (outgoing.spread.flooded, 0);
-                // The call still shows whether a live feed is congested, but the windows do not wait for it.
-                if outgoing.max_delay.is_some() {
-                    outgoing.spread.reached = outgoing.spread.called;
-                    outgoing.note_read(call.messages.last());
-                }
-                outgoing.spread.called
-            })
-        });
-        let bytes = bytes.flatten().unwrap_or(0);
-        env.cx.stats.roll_calls += 1;
-        self.begin_call(env, now, None, call, bytes);
-    }
-
-    /// Handles the end of one of this node's own roll calls. Advances the flow control window and updates the
-    /// delivery queries.
-    pub(super) fn on_local_call_ended(&mut self, env: &mut Env<'_>, now: Time, call: &Call) {
-        let channel = &call.messages.stream().channel;
-        if let Some(earlier) = self.roll_calls.earlier_local_mut(call) {
-            // While the tree changes, a call can miss a member for which an earlier one still waits.
-            earlier.bytes = earlier.bytes.max(call.bytes);
-        } else {
-            // The byte count restarts if the channel was released meanwhile.
-            self.publishing.update(channel, |Outgoing { spread, .. }| {
-                spread.reached = spread.reached.max(call.bytes.min(spread.called));
-            });
-        }
-        let all_answer = env.links.flooding().all(|link| link.features.contains(Features::RECEIPTS));
-        if all_answer && !call.count && env.cx.is_own(call.messages.stream()) {
-            self.publishing.update(channel, |outgoing| outgoing.note_read(call.messages.last()));
-        }
+    /// Updates the delivery queries after one of this node's own roll calls has ended.
+    pub(super) fn note_query_call_ended(&mut self, env: &mut Env<'_>, now: Time, call: &Call) {
         let have = self.members_with(env, call);
         for count in self.queries.waiting.iter_mut().filter(|count| count.call == Some(call.nonce)) {
             count.note(have);
@@ -479,7 +316,6 @@ impl Publisher {
             count.pause = (count.pause * 2).min(BACKOFF_MAX);
         }
         self.poll_queries(env, now);
-        self.notify_if_ready(env);
     }
 
     /// Returns the number of members known to have the messages of one of this node's own roll calls.

@@ -5,21 +5,23 @@
 //! neighbors. To the first of them, it reports for itself and its subtree. To the others, it sends an empty
 //! answer. So no member is counted twice, in any topology.
 //!
-//! If a member is too slow, the neighbor that sent it the call stops waiting for it. That neighbor decides
-//! because it is best placed to measure the member's receive rate (docs/protocol.md section 4.6).
+//! If a member is too slow, the neighbor that sent it the call stops waiting for it: see `stragglers` and `lag`
+//! (docs/protocol.md section 4.6).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use peerchannel_wire::{ControlFrame, Features, Receipt, RollCall, Sequence, StreamId, StreamRange};
+use peerchannel_wire::{
+    ControlFrame, Extension, Features, Receipt, RollCall, Sequence, StreamId, StreamRange,
+};
 
-use super::aggregation::{Call, Downstream, EarlierCalls, Pace};
+use super::aggregation::{Call, Downstream};
 use super::lag::CHECK_EVERY;
 use crate::broadcast::Inbound;
-use crate::context::Timer;
+use crate::context::{Paced, Timer};
 use crate::input::LinkId;
+use crate::links::Links;
 use crate::publish::{Env, Publisher};
-use crate::store::Store;
 use crate::time::Time;
 
 /// Interval at which this node reports the progress of its open roll calls upstream, and checks the receive
@@ -29,18 +31,6 @@ const TICK: Duration = Duration::from_millis(250);
 /// Time for which a delivery query's roll call also waits for neighbors marked as slow. Such neighbors may
 /// have caught up in the meantime.
 const GRACE: Duration = Duration::from_secs(1);
-
-/// Time within which a neighbor that is already far behind must show progress, once it starts to get its roll
-/// calls from this node (a guess).
-///
-/// The rule applies to a neighbor that lacks messages that this node already had
-/// [`slow_after`](crate::Config::slow_after) ago, if this node was not sending it roll calls then. The
-/// neighbor is marked as slow unless it receives messages at a quarter of `min_rate` or faster during this
-/// time.
-///
-/// Without the rule, a slow neighbor could stall the publisher for a full `slow_after` each time that it
-/// changed its tree parent.
-const PROBATION: Duration = Duration::from_secs(2);
 
 /// Maximum lifetime of a roll call, except at a node that is still receiving its messages. It must cover the mesh-wide
 /// window: 16 MiB of swarmed messages at half of 64 KiB/s take 512 s.
@@ -56,11 +46,26 @@ const RATE_WINDOW: Duration = Duration::from_secs(1);
 impl Publisher {
     // ---- receiving calls ---------------------------------------------------
 
+    pub(crate) fn on_also_called(
+        &mut self,
+        links: &Links,
+        from: LinkId,
+        nonce: u64,
+        ranges: Vec<StreamRange>,
+    ) {
+        if let Some(link) = links.get(from) {
+            self.peers.of_mut(link).also_called = Some((nonce, ranges));
+        }
+    }
+
     pub(crate) fn on_roll_call(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, call: RollCall) {
         let Some(link) = env.links.get(from) else { return };
         if !link.features.contains(Features::RECEIPTS) {
             return env.cx.report_violation(from, "a roll call on a link without the feature");
         }
+        let also_called = self.peers.of_mut(link).also_called.take_if(|(nonce, _)| *nonce == call.nonce);
+        let mut others = also_called.map(|(_, ranges)| ranges).unwrap_or_default();
+        others.retain(|range| !call.count && range.stream().origin == call.messages.stream().origin);
         let allowed = self.peers.of_mut(link).calls.take(now, CALLS_PER_LINK_MAX, RATE_WINDOW);
         if !allowed {
             env.cx.overloaded("roll calls of a neighbor");
@@ -68,11 +73,11 @@ impl Publisher {
         let stream = call.messages.stream();
         if !allowed || stream.origin == env.cx.me.node || self.roll_calls.knows(call.nonce) {
             // This node is counted only by the first neighbor that asked.
-            let (position, nonce) = (self.effective_position(env, Some(from), &call.messages), call.nonce);
+            let (position, nonce) = (received_position(env, Some(from), &call.messages), call.nonce);
             let receipt = Receipt { nonce, position, members: 0, complete: true };
             return env.cx.send_control(from, ControlFrame::Receipt(receipt));
         }
-        self.begin_call(env, now, Some(from), call, 0);
+        self.begin_call(env, now, Some(from), call, others);
     }
 
     /// Opens a roll call and sends it to the downstream neighbors.
@@ -82,14 +87,13 @@ impl Publisher {
         now: Time,
         upstream: Option<LinkId>,
         call: RollCall,
-        bytes: u64,
+        others: Vec<StreamRange>,
     ) {
         if let Some(call_to_evict) = self.roll_calls.call_to_evict() {
             env.cx.overloaded("roll calls");
             self.end_call(env, now, call_to_evict);
         }
-        let here = self.effective_position(env, upstream, &call.messages);
-        let mut to = env.broadcast.roll_call_peers(
+        let to = env.broadcast.roll_call_peers(
             env.cx,
             env.links,
             now,
@@ -97,24 +101,32 @@ impl Publisher {
             call.messages.stream().origin,
             call.route,
         );
-        to.retain(|id| call.count || env.links.follows(*id, call.messages.stream()));
-        for link in &to {
-            env.cx.send_control(*link, ControlFrame::RollCall(call.clone()));
+        // In a shared call, the first tick sets the position that the neighbors must reach.
+        let here =
+            if others.is_empty() { received_position(env, upstream, &call.messages) } else { Sequence::ZERO };
+        let mut asked = Vec::new();
+        for link in to {
+            if forward(env, link, &call, &others) {
+                asked.push(Downstream::new(link, now, here));
+            }
         }
         let RollCall { nonce, messages, count, .. } = call;
-        let asked = to.into_iter().map(|link| Downstream::new(link, now, here)).collect();
         let (had, reported) =
             (env.broadcast.streams().position_and_gap(env.cx, messages.stream()).0, (Sequence::ZERO, 0));
         let kept = env.store.kept();
+        if upstream.is_some() {
+            self.intake.watch(messages.stream().origin);
+        }
         self.roll_calls.begin(Call {
             nonce,
             upstream,
             messages,
+            others,
+            others_done: 0,
             had,
             count,
             since: now,
             asked,
-            bytes,
             kept,
             reported,
             awaited: None,
@@ -126,33 +138,6 @@ impl Publisher {
         self.end_if_done(env, now, nonce);
     }
 
-    /// Returns the position in a roll call's stream that this node reports as its own.
-    ///
-    /// If this node has asked the neighbor that sent the call not to push the stream, it reports the call's
-    /// messages as received. That neighbor counts this node only once the neighbor has those messages itself.
-    fn effective_position(
-        &self,
-        env: &Env<'_>,
-        upstream: Option<LinkId>,
-        messages: &StreamRange,
-    ) -> Sequence {
-        let position = env.broadcast.streams().position_and_gap(env.cx, messages.stream()).0;
-        let (streams, stream) = (env.broadcast.streams(), messages.stream());
-        let kept = upstream.is_some_and(|upstream| {
-            streams.is_suppressed_by(stream, upstream) || !streams.selection().includes(stream)
-        });
-        if kept { position.max(messages.last()) } else { position }
-    }
-
-    /// Returns the position to report for a roll call. For a flow control call, the position includes only
-    /// messages that the application has consumed.
-    fn position_for(&self, env: &Env<'_>, call: &Call) -> Sequence {
-        let position = self.effective_position(env, call.upstream, &call.messages);
-        let consumed =
-            env.broadcast.streams().get(call.messages.stream()).and_then(|inbound| inbound.consumed());
-        consumed.filter(|_| !call.count).map_or(position, |consumed| consumed.min(position))
-    }
-
     // ---- answering ---------------------------------------------------------
 
     /// Handles an advance of this node's position in a stream, by ending any roll calls about the stream that
@@ -161,7 +146,7 @@ impl Publisher {
         if self.roll_calls.is_empty() {
             return;
         }
-        let about = self.roll_calls.iter().filter(|call| call.messages.stream() == stream);
+        let about = self.roll_calls.iter().filter(|call| call.next_range().stream() == stream);
         let nonces: Vec<u64> = about.map(|call| call.nonce).collect();
         for nonce in nonces {
             self.end_if_done(env, now, nonce);
@@ -199,13 +184,19 @@ impl Publisher {
     /// Ends a roll call if this node and all members downstream of it have the call's last message. Slow
     /// members are ignored.
     fn end_if_done(&mut self, env: &mut Env<'_>, now: Time, nonce: u64) {
+        let Some(call) = self.roll_calls.get_mut(nonce) else { return };
+        while call.others.get(call.others_done).is_some_and(|range| is_done_with(env, call, range)) {
+            call.others_done += 1;
+        }
         let Some(call) = self.roll_calls.get(nonce) else { return };
         let patient = call.count && now.since(call.since) < GRACE;
         let waits = |id| patient || self.waits_for(env, id, call);
-        // These nodes pass on the backpressure of the members behind them, but apply none themselves.
-        let is_bystander = !call.count && !env.broadcast.is_subscribed(&call.messages.stream().channel);
-        let is_exempt = (env.cx.config.intermittent || is_bystander) && call.upstream.is_some() && !patient;
-        let here = is_exempt || self.position_for(env, call) >= call.messages.last();
+        let range = call.next_range();
+        let here = if patient {
+            position_in(env, call, range) >= range.last()
+        } else {
+            is_done_with(env, call, range)
+        };
         if here && !call.pending_links().any(waits) || has_expired(env, now, call) {
             self.end_call(env, now, nonce);
         }
@@ -235,8 +226,8 @@ impl Publisher {
     /// have the messages. The count includes this node unless it is the publisher.
     fn count(&self, env: &Env<'_>, call: &Call) -> (Sequence, u32) {
         let (stream, last) = (call.messages.stream(), call.messages.last());
-        let (position, whole_after) =
-            (self.position_for(env, call), env.broadcast.streams().position_and_gap(env.cx, stream).1);
+        let position = call.gate(position_in(env, call, &call.messages));
+        let whole_after = env.broadcast.streams().position_and_gap(env.cx, stream).1;
         let here = last <= position;
         let whole = whole_after < call.messages.first() || has_declined(env, &call.messages);
         // Neighbors that opted out of the stream count only once this node has the messages for them.
@@ -252,89 +243,18 @@ impl Publisher {
         self.detect_slow_neighbors(env, now);
         self.end_calls_if_done(env, now);
         self.report_progress(env);
+        self.report_intake(env);
+        if let Some(mut awaited) = self.roll_calls.poll_awaited(now, TICK) {
+            self.add_lacking(env, &mut awaited);
+            env.store.set_awaited(awaited);
+        }
         self.report_awaited(env, now);
         self.poll_queries(env, now);
-        self.resume_calls(env, now);
+        // Starts the calls that a limit has deferred.
+        self.call_if_blocked(env, now);
         if !self.roll_calls.is_empty() {
             env.cx.timers.set_by(Timer::RollCalls, now + TICK);
         }
-    }
-
-    /// Marks neighbors as slow, so that publishers stop waiting for them. A neighbor is slow if it is 10 s
-    /// behind this node, and has received less than `min_rate` during that time.
-    fn detect_slow_neighbors(&mut self, env: &mut Env<'_>, now: Time) {
-        let mut calls = std::mem::take(&mut self.roll_calls);
-        let within = |span: Duration| env.cx.config.min_rate as u128 * span.as_millis() / 1000;
-        let (least, little) = (within(env.cx.config.slow_after), within(PROBATION) / 4);
-        let before = calls.before(now, env.cx.config.slow_after);
-        // After a local pause, the neighbors' receipts may still be unread.
-        let asleep = now < env.cx.suspicion_paused_until;
-        for call in calls.iter_mut() {
-            let stream = call.messages.stream().clone();
-            let here = env.broadcast.streams().position_and_gap(env.cx, &stream).0;
-            let before = before.get(&stream);
-            for asked in &mut call.asked {
-                let next = env.store.peek(&stream, asked.position().next());
-                // The swarm delivers out of order, so one late piece can hold a position for half of the measurement.
-                let is_swarmed = next.is_some_and(|retained| retained.batch.is_swarmed());
-                let probation = if is_swarmed { env.cx.config.slow_after / 2 } else { PROBATION };
-                let least = if is_swarmed { least / 2 } else { least };
-                let next = env
-                    .cx
-                    .config
-                    .transfer_time_at_min_rate(next.map_or(0, |retained| retained.batch.encoded().len()));
-                let took = |after, through, least| {
-                    through > after && self.totals_at_least(env.store, &stream, after, through, least)
-                };
-                let comes_late = |before: &EarlierCalls| {
-                    asked.position() < before.had && !before.asked.contains(&asked.link)
-                };
-                let stalls = !asleep
-                    && before.is_some_and(comes_late)
-                    && asked
-                        .progress_over(now, probation + next)
-                        .is_some_and(|(from, to)| !took(from, to, little));
-                let pace = asked.pace(now, next.max(env.cx.config.slow_after), here);
-                let is_behind = match pace {
-                    Pace::Behind(after, through) if asleep || took(after, through, least) => {
-                        asked.restart(now, here);
-                        false
-                    }
-                    Pace::Behind(..) => true,
-                    Pace::Fine => stalls,
-                };
-                if let Some(link) = env.links.get(asked.link).filter(|_| is_behind) {
-                    env.cx.stats.left_behind += u64::from(self.peers.of(link).keeps_up);
-                    self.peers.of_mut(link).keeps_up = false;
-                }
-            }
-        }
-        self.roll_calls = calls;
-    }
-
-    /// Returns whether a stream's messages in `(after, through]` have a total size of at least `least` bytes.
-    /// Messages that are no longer in retention are assumed to have the average size of the retained ones.
-    fn totals_at_least(
-        &self,
-        store: &Store,
-        stream: &StreamId,
-        after: Sequence,
-        through: Sequence,
-        least: u128,
-    ) -> bool {
-        let (mut bytes, mut found, mut next) = (0, 0, after.next());
-        while next <= through && bytes < least {
-            if let Some(retained) = store.peek(stream, next) {
-                bytes += retained.batch.encoded().len() as u128;
-                found += retained.batch.count() as u128;
-                next = retained.batch.last().next();
-            } else {
-                let Some(first) = store.next_after(stream, next) else { break };
-                next = first;
-            }
-        }
-        let all = u128::from(through.get().saturating_sub(after.get()));
-        bytes * all >= least * found.min(all)
     }
 
     /// Sends an interim answer upstream for each open roll call that has progressed. If only this node's
@@ -345,7 +265,7 @@ impl Publisher {
         for call in calls.iter_mut() {
             let Some(upstream) = call.upstream else { continue };
             let (position, members) = self.count(env, call);
-            let first = said.insert((upstream, call.messages.stream().clone()));
+            let first = call.is_shared() || said.insert((upstream, call.messages.stream().clone()));
             if members > call.reported.1 || (first && position > call.reported.0) {
                 call.reported = (position, members);
                 let receipt = Receipt { nonce: call.nonce, position, members, complete: false };
@@ -364,6 +284,54 @@ impl Publisher {
     }
 }
 
+/// Sends a roll call to a neighbor, unless it is about no channel that the neighbor follows. Returns whether it was sent.
+fn forward(env: &mut Env<'_>, link: LinkId, call: &RollCall, others: &[StreamRange]) -> bool {
+    let ranges: Vec<StreamRange> =
+        others.iter().filter(|range| env.links.follows(link, range.stream())).cloned().collect();
+    if ranges.is_empty() && !call.count && !env.links.follows(link, call.messages.stream()) {
+        return false;
+    }
+    let mut paced = None;
+    if !ranges.is_empty() {
+        env.links.send_extension(env.cx, link, &Extension::AlsoCalled { nonce: call.nonce, ranges });
+        // The call must not overtake that list, which is paced.
+        paced = Some(Paced::Essential(Paced::bytes([call.messages.stream()])));
+    }
+    env.cx.send_paced(link, ControlFrame::RollCall(call.clone()), paced);
+    true
+}
+
+/// Returns whether a call need not wait for this node itself to get some of its messages.
+pub(super) fn is_done_with(env: &Env<'_>, call: &Call, messages: &StreamRange) -> bool {
+    // These nodes pass on the backpressure of the members behind them, but apply none themselves.
+    let is_bystander = !call.count && !env.broadcast.is_subscribed(&messages.stream().channel);
+    let is_exempt = (env.cx.config.intermittent || is_bystander) && call.upstream.is_some();
+    is_exempt || position_in(env, call, messages) >= messages.last()
+}
+
+/// Returns this node's position in one of a call's streams. For a flow control call, the position includes only
+/// messages that the application has consumed.
+fn position_in(env: &Env<'_>, call: &Call, messages: &StreamRange) -> Sequence {
+    let position = received_position(env, call.upstream, messages);
+    match env.broadcast.streams().get(messages.stream()).and_then(Inbound::consumed) {
+        Some(consumed) if !call.count => consumed.min(position),
+        _ => position,
+    }
+}
+
+/// Returns the position up to which this node reports a stream as received.
+///
+/// If this node has asked the neighbor that sent the call not to push the stream, it reports the call's
+/// messages as received. That neighbor counts this node only once the neighbor has those messages itself.
+pub(super) fn received_position(env: &Env<'_>, upstream: Option<LinkId>, messages: &StreamRange) -> Sequence {
+    let position = env.broadcast.streams().position_and_gap(env.cx, messages.stream()).0;
+    let (streams, stream) = (env.broadcast.streams(), messages.stream());
+    let kept = upstream.is_some_and(|upstream| {
+        streams.is_suppressed_by(stream, upstream) || !streams.selection().includes(stream)
+    });
+    if kept { position.max(messages.last()) } else { position }
+}
+
 /// Returns whether a call has reached its [`LIFETIME`].
 ///
 /// A lagging node may be a whole retention behind. If it answered before it has the messages, the publisher would
@@ -372,9 +340,10 @@ fn has_expired(env: &Env<'_>, now: Time, call: &Call) -> bool {
     if now.since(call.since) < LIFETIME {
         return false;
     }
-    let inbound = env.broadcast.streams().get(call.messages.stream());
+    let messages = call.next_range();
+    let inbound = env.broadcast.streams().get(messages.stream());
     !inbound.is_some_and(|inbound| {
-        inbound.contiguous() < call.messages.last() && now.since(inbound.progress()) < LIFETIME
+        inbound.contiguous() < messages.last() && now.since(inbound.progress()) < LIFETIME
     })
 }
 

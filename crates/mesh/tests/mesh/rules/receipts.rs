@@ -209,6 +209,37 @@ fn roll_calls_stop_waiting_for_a_lagging_neighbor_until_it_catches_up() {
 }
 
 #[test]
+fn shared_roll_call_is_answered_only_once_the_messages_of_all_its_channels_arrive() {
+    let mut stage = stage(1);
+    let other = StreamId { channel: ChannelName::new("other").unwrap(), ..stream() };
+    let ranges = vec![StreamRange::new(other.clone(), seq(1), seq(1)).unwrap()];
+    let link = stage.link(1);
+    stage.control(link, Extension::AlsoCalled { nonce: 7, ranges }.to_frame());
+    call(&mut stage, 1, 7, 1, 1);
+    push(&mut stage, 1, 1);
+    stage.run_for(SECOND);
+    assert_eq!(answers(&mut stage), [], "a position would claim all channels");
+    let batch = UnsignedBatch::new(seq(1), 0, vec![Bytes::from_static(b"x")]).unwrap().sign(None);
+    let flood = Flood { stream: other, hops: 1, route: Route::AllLinks, batch: Arc::new(batch) };
+    stage.input(Input::Data { link, frame: DataFrame::Flood(flood) });
+    assert_eq!(answers(&mut stage), [(1, 7, 1, 1, true)]);
+}
+
+#[test]
+fn neighbor_is_awaited_while_it_takes_the_minimum_rate_in_other_channels() {
+    let mut stage = stage(2);
+    push(&mut stage, 1, 1);
+    call(&mut stage, 1, 7, 1, 1);
+    for (bytes, stragglers) in [(70_000, 0), (50_000, 1)] {
+        for _ in 0..25 {
+            stage.control(stage.link(2), Extension::Progress { nonce: 7, bytes }.to_frame());
+            stage.run_for(SECOND);
+        }
+        assert_eq!(stage.node.stats().left_behind, stragglers);
+    }
+}
+
+#[test]
 fn roll_call_total_includes_the_partial_count_from_a_neighbor_whose_link_was_lost() {
     let mut stage = stage(3);
     push(&mut stage, 1, 1);

@@ -237,7 +237,14 @@ impl Actor {
     }
 
     async fn publisher(mut self, has_readings: bool) -> Option<Mesh> {
-        let mesh = self.on_line().await.unwrap();
+        let mut config = Config::default();
+        if has_readings {
+            // The windows fill, and reopen only when the roll calls that the sensors share are answered.
+            config.mesh.max_message = 320 << 10;
+            config.mesh.publish_window_bytes = 320 << 10;
+            config.mesh.held_alone_bytes = 320 << 10;
+        }
+        let mesh = self.on_line().config(config).await.unwrap();
         sleep(STARTS_AT).await;
         tokio::spawn(publish_positions(mesh.channel(POSITIONS)));
         if self.rng.random_bool(0.3) {
