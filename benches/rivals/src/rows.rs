@@ -95,6 +95,7 @@ pub(crate) const ROWS: &[Row] = &[
     default(row("blast-12", Workload::Blast, 12, 256, &[rate_of_zenoh(1.2)])),
     row("blast-50", Workload::Blast, 50, 256, &[]),
     default(row("blast-64k-10", Workload::Blast, 10, 65_536, &[NO_STALL])),
+    row("blast-64k-17", Workload::Blast, 17, 65_536, &[rate_of_zenoh(0.8)]),
     row(
         "lone-2",
         Workload::Lone,
