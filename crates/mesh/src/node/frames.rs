@@ -213,7 +213,7 @@ impl Node {
         }
         match &frame {
             DataFrame::Flood(flood) => {
-                self.publish.note_arrival(flood.stream.origin, flood.batch.encoded().len())
+                self.publish.note_arrival(flood.stream.origin, flood.batch.encoded().len());
             }
             DataFrame::Chunk(chunk) => self.publish.note_arrival(chunk.stream.origin, chunk.data.len()),
             DataFrame::Local(_) | DataFrame::Volatile(_) | DataFrame::Large(_) => {}
