@@ -1,10 +1,10 @@
 //! Tests of a slow reader whose publisher uses several channels, in virtual time (docs/protocol.md section 4.6).
 //!
-//! Each publisher sends more than retention holds, so the reader loses messages unless the publisher waits.
+//! With the small configuration, each publisher sends more than retention holds, so it has to wait for the reader.
 
 use std::time::Duration;
 
-use peerchannel::Config;
+use peerchannel::{Config, Mesh};
 use tokio::time::{Instant, sleep};
 
 use crate::lines::{Homes, RATE, address};
@@ -128,5 +128,53 @@ fn fast_channel_neither_waits_for_the_slow_reader_of_others_nor_evicts_its_messa
             let rate = frames * SIZE as u64 * 8 / begun.elapsed().as_secs();
             assert!(rate > RATE / 3, "{rate} bit/s beside {channels} channels");
         }
+    });
+}
+
+/// The burst fits into the default window, and needs two minutes on the slow line. The offers alone take 20 s of it, and
+/// are more than the reader stores.
+#[test]
+#[ignore = "slow"]
+fn burst_to_thousands_of_channels_does_not_time_out_at_a_slow_reader() {
+    seeded(async {
+        let homes = Homes::with_config(4, 0.0, &Config::default()).await;
+        homes.network.set_line(address(3), RATE / 10, RATE / 10);
+        let took = homes.spread_of_size(SIZE, 5000, 7500, 9_000_000).await;
+        assert!(took < Duration::from_secs(240), "{took:?}");
+    });
+}
+
+/// One of the reader's sources crashes, one freezes, and a new member lacks the earlier messages.
+#[test]
+#[ignore = "slow"]
+fn slow_reader_of_many_channels_outlasts_the_failure_of_its_sources() {
+    seeded(async {
+        const MESSAGES: u32 = 7500;
+        let homes = Homes::with_config(4, 0.0, &Config::default()).await;
+        homes.network.set_line(address(3), RATE / 10, RATE / 10);
+        let _fast = [1, 2].map(|index| homes.members[index].subscribe_matching("c/#").unwrap());
+        let mut reader = homes.members[3].subscribe_matching("c/#").unwrap();
+        let read = async {
+            for _ in 0..MESSAGES {
+                next_message(&mut reader).await;
+            }
+        };
+        let fail = async {
+            sleep(Duration::from_secs(5)).await;
+            homes.network.silence(address(1));
+            homes.network.hold(address(2));
+            sleep(Duration::from_secs(5)).await;
+            homes.network.set_line(address(4), RATE, RATE);
+            let join = Mesh::join("m").open().socket(homes.network.socket(address(4)));
+            let newcomer = join.resolver(format!("static:{}", address(0))).await.unwrap();
+            let subscription = newcomer.subscribe_matching("c/#").unwrap();
+            sleep(Duration::from_secs(35)).await;
+            homes.network.restore(address(2));
+            (newcomer, subscription)
+        };
+        let begun = Instant::now();
+        let _newcomer = tokio::join!(publish(&homes, 200, MESSAGES), read, fail);
+        // The line alone takes 125 s, and about 300 if repair repeats the pulls that are still queued.
+        assert!(begun.elapsed() < Duration::from_secs(240), "{:?}", begun.elapsed());
     });
 }

@@ -423,6 +423,10 @@ fn pullable_holes(
     let holes = inbound.missing(inbound.known_through());
     let has_backlog = inbound.flow().is_queued();
     let repair = inbound.repair_mut()?;
+    if repair.since() < env.cx.woke {
+        // Nobody could be asked while this node was paused.
+        repair.restart_deadline(env.cx.woke);
+    }
     let next_poll = if isolated {
         // The repair limit counts only while there is a neighbor to ask.
         repair.restart_deadline(now);

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{Extension, StreamId, StreamRange};
+use peerchannel_wire::{Extension, Sequence, StreamId, StreamRange};
 
 use super::pull::{Holes, RETRY};
 use super::{LossRecovery, RecoveryParts};
@@ -50,6 +50,7 @@ impl LossRecovery {
         let is_supplied = supplied == Some(missing);
         let is_swarming = parts.downloads.is_swarming(now, stream.origin);
         let is_proven = inbound.flow().is_swarmed(missing);
+        let may_be_swarmed = is_proven || supplied.is_some() || inbound.contiguous() == Sequence::ZERO;
         let Some(repair) = inbound.repair_mut() else { return SwarmVerdict::NotSwarmed };
         let is_want_answered = repair.wanted_at().is_some_and(|wanted_at| now.since(wanted_at) >= RETRY);
         // Behind many streams, the first swarmed batch of this one may be long in coming. An offer is unsigned, so it
@@ -59,8 +60,14 @@ impl LossRecovery {
         let swarm_limit = env.cx.config.repair_limit / 2;
         let may_pause = repair.paused() < turn_wait_max(env.cx);
         // The answers to those pulls wait for the line too, while other pieces fill it.
-        if may_pause && is_supplied && now.since(parts.downloads.last_delivery()) < swarm_limit {
+        let is_line_busy = parts.downloads.is_line_busy(now, swarm_limit);
+        if may_pause && is_line_busy {
             repair.pause_after(now, swarm_limit);
+        }
+        // The line has work for a long time, and repairs of thousands of streams would only duplicate it.
+        if may_pause && may_be_swarmed && parts.downloads.is_crowded() {
+            repair.pause_after(now, Duration::ZERO);
+            return SwarmVerdict::Wait;
         }
         let waited = now.since(repair.since());
         // The publisher's position includes the batches that are still spreading.
@@ -80,7 +87,9 @@ impl LossRecovery {
             };
             return if waited < limit { SwarmVerdict::Wait } else { SwarmVerdict::NotSwarmed };
         }
-        if repair.is_being_answered() && now.since(repair.asked_at()) < patience {
+        // The answer waits in the same queues as the pieces. A second copy would lengthen them.
+        let answer_time = patience + 4 * parts.downloads.queue_time();
+        if repair.is_being_answered() && now.since(repair.asked_at()) < answer_time {
             return SwarmVerdict::Wait;
         }
         if repair.wanted_at().is_none() {
@@ -102,6 +111,9 @@ impl LossRecovery {
             return SwarmVerdict::Wait;
         }
         if waited < swarm_limit && (is_supplied || !is_want_answered) {
+            return SwarmVerdict::Wait;
+        }
+        if is_supplied && may_pause && is_line_busy && !self.take_turn_to_doubt(env, now, repair) {
             return SwarmVerdict::Wait;
         }
         let end = supplied.map_or(known, |next| next.previous().max(missing));

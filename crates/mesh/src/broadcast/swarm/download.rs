@@ -210,15 +210,30 @@ impl Downloads {
         missing: Sequence,
     ) -> Option<Sequence> {
         let pulled = self.expected(stream).map(|piece| &piece.batch).filter(|batch| batch.last() >= missing);
-        let is_line_blocked = self.is_line_blocked();
-        let working = self.sources.values().filter(|source| is_line_blocked || !source.pipeline.is_stalled());
-        let offered = working.filter_map(|source| {
+        let offered = self.working().filter_map(|source| {
             let (first, _) = source.offers.of_stream(stream)?.iter().find(|(first, offer)| {
                 offer.is_batch_open() && offer.last() >= missing && lacks(inbound, **first, offer.last())
             })?;
             Some(*first)
         });
         pulled.map(StreamRange::first).chain(offered).min().map(|first| first.max(missing))
+    }
+
+    /// Returns whether a working link has so many offers that a hole may lack one only because it was dropped.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.working().any(|source| source.offers.is_crowded())
+    }
+
+    /// Returns whether the swarm occupies this node's line: a piece has arrived within `span`, or several links owe one.
+    pub(crate) fn is_line_busy(&self, now: Time, span: Duration) -> bool {
+        let has_delivered = self.last_delivery > Time::ZERO && now.since(self.last_delivery) < span;
+        has_delivered || self.is_pulling_widely()
+    }
+
+    /// Iterates over the links that have not stalled by their own fault.
+    fn working(&self) -> impl Iterator<Item = &Source> {
+        let is_line_blocked = self.is_line_blocked();
+        self.sources.values().filter(move |source| is_line_blocked || !source.pipeline.is_stalled())
     }
 
     /// Returns whether several links have stalled at once. The cause is then this node's line, as when a burst of offers

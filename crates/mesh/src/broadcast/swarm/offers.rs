@@ -120,6 +120,11 @@ impl Offers {
         offer.is_some_and(|offer| piece.chunk.map_or(offer.chunks.is_none(), |index| offer.has_chunk(index)))
     }
 
+    /// Returns whether so many batches are stored that offers may have been dropped, here or by the neighbor.
+    pub(super) const fn is_crowded(&self) -> bool {
+        self.len >= OFFERS_MAX / 4
+    }
+
     pub(super) const fn is_empty(&self) -> bool {
         self.len == 0
     }

@@ -170,6 +170,21 @@ fn hole_that_nobody_offers_is_repaired_from_the_publisher_after_a_while() {
     assert_eq!(pulled(&stage), [(PUBLISHER, 2)]);
 }
 
+#[test]
+fn repair_timeout_does_not_run_while_the_node_is_paused() {
+    let mut stage = member();
+    arrives(&mut stage, 1, 1);
+    arrives(&mut stage, 1, 3);
+    stage.run_for(SECOND);
+    stage.now = stage.now + 40 * SECOND;
+    let has_gap = |stage: &Stage| stage.events.iter().any(|event| matches!(event, Event::Gap { .. }));
+    arrives(&mut stage, 1, 4);
+    stage.run_for(20 * SECOND);
+    assert!(!has_gap(&stage));
+    stage.run_for(20 * SECOND);
+    assert!(has_gap(&stage));
+}
+
 fn chat(first: u64, last: u64) -> StreamRange {
     let messages = range(id(PUBLISHER), first, last);
     let stream = StreamId { channel: ChannelName::new("chat").unwrap(), ..messages.stream().clone() };
