@@ -17,6 +17,7 @@ use super::{LossRecovery, RecoveryParts};
 use crate::broadcast::baseline::request_timeline;
 use crate::broadcast::env::Env;
 use crate::broadcast::stream::{Flow, Inbound, Loss, PULL_TIMEOUT_MIN, Repair, SERVE_TIMEOUT, StreamTable};
+use crate::broadcast::swarm::turn_wait_max;
 use crate::context::{Context, Timer};
 use crate::incomplete::IncompleteReason;
 use crate::input::LinkId;
@@ -61,7 +62,7 @@ impl LossRecovery {
         now: Time,
         stream: &StreamId,
     ) -> Option<Loss> {
-        report_lost_source(env.cx, parts.streams, now, stream);
+        report_lost_source(env.cx, parts, now, stream);
         if parts.baseline.awaits_timeline(env, parts.streams, now, stream) {
             env.cx.timers.set(Timer::Repair(stream.clone()), now + REPAIR_MIN);
             return None;
@@ -342,7 +343,7 @@ impl LossRecovery {
         stream: &StreamId,
     ) -> Option<Loss> {
         // An overloaded machine delays answers too.
-        let grace = GAP_GRACE * env.cx.health.factor(now);
+        let mut grace = GAP_GRACE * env.cx.health.factor(now);
         let inbound = parts.streams.get_mut(stream)?;
         let gap_end = inbound.first_gap_end();
         let repair = inbound.repair_mut()?;
@@ -351,6 +352,12 @@ impl LossRecovery {
             env.cx.timers.set(Timer::Repair(stream.clone()), now + RETRY);
             return None;
         };
+        // The positions of the other neighbors have to cross the same line.
+        let swarm_limit = env.cx.config.repair_limit / 2;
+        let have_all_refused = env.links.flooding().all(|link| repair.is_refused_by(link.id));
+        if !have_all_refused && parts.downloads.is_line_busy(now, swarm_limit) {
+            grace += swarm_limit;
+        }
         let earlier = repair.mark_refused_by_all(now);
         let since = earlier.unwrap_or(now);
         if now.since(since) >= grace {
@@ -399,12 +406,16 @@ fn send_pull(
 
 /// Reports a possible loss if the only neighbors that announced some messages have disconnected. Without this
 /// report the loss would be silent, since no gap event covers those messages.
-fn report_lost_source(cx: &mut Context, streams: &mut StreamTable, now: Time, stream: &StreamId) {
+fn report_lost_source(cx: &mut Context, parts: &mut RecoveryParts<'_>, now: Time, stream: &StreamId) {
+    // On a busy line, the digests that would name another source are rare.
+    let is_line_busy = parts.downloads.is_line_busy(now, cx.config.repair_limit / 2);
+    let limit = if is_line_busy { turn_wait_max(cx) } else { cx.config.repair_limit };
+    let streams = &mut *parts.streams;
     let absent = cx.is_suspended() || now.since(cx.woke) < cx.config.repair_limit;
     let Some(inbound) = streams.get_mut(stream) else { return };
     let unoffered = inbound.first_missing().is_none() && inbound.processed() == inbound.contiguous();
     let Some(repair) = inbound.repair().filter(|_| unoffered && !absent) else { return };
-    if now.since(repair.asked_at()) >= cx.config.repair_limit {
+    if now.since(repair.asked_at()) >= limit {
         inbound.end_repair();
         streams.report_incomplete(cx, now, Some(&stream.channel), IncompleteReason::SourceLost);
     }

@@ -286,6 +286,27 @@ fn offered_holes_do_not_time_out_while_their_pulls_wait_behind_other_batches() {
     assert!(!stage.events.iter().any(|event| matches!(event, Event::Gap { .. })));
 }
 
+/// The publisher has the message, but its position has yet to arrive over the busy line.
+#[test]
+fn loss_is_not_reported_before_the_other_neighbors_can_answer_over_a_busy_line() {
+    for (is_refused, pieces) in [(true, 20), (false, 80)] {
+        let (mut stage, holes) = member_behind_in_many_streams();
+        let missing = range(id(PUBLISHER), 2, 2);
+        stage.control(stage.link(3), ControlFrame::Announce(vec![missing.clone()]));
+        if is_refused {
+            stage.control(stage.link(3), ControlFrame::Gone(vec![missing]));
+        } else {
+            stage.lose_link(3);
+        }
+        let is_loss = |event: &Event| matches!(event, Event::Gap { .. } | Event::Incomplete { .. });
+        for hole in &holes[..pieces] {
+            stage.run_for(SECOND / 2);
+            arrives_in(&mut stage, 2, hole.stream(), 2);
+        }
+        assert!(!stage.events.iter().any(is_loss), "refused: {is_refused}");
+    }
+}
+
 #[test]
 fn offers_of_a_silent_neighbor_do_not_delay_the_repair_of_many_streams() {
     let (mut stage, holes) = member_behind_in_many_streams();
