@@ -132,7 +132,13 @@ impl Overlay {
         let mut neighbors: Vec<&Link> = links.flooding().collect();
         neighbors.sort_by_key(|link| (link.kind != LinkKind::Far, link.since, link.id));
         let candidates = neighbors.into_iter().filter_map(|link| {
-            let address = self.address_of(membership, link)?;
+            // The record of a neighbor that has just dialed this node may still be unverified.
+            let is_known = membership.members().get(link.peer).is_some();
+            let address = if is_known {
+                self.address_of(membership, link)?
+            } else {
+                NodeAddress::new(link.peer, [link.address])?
+            };
             Some(Candidate { node: Some(link.peer), addresses: address.addresses().to_vec() })
         });
         candidates.take(ANCHORS).collect()

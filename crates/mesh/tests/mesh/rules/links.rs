@@ -226,3 +226,14 @@ fn node_with_other_neighbors_refuses_a_protocol_violator_for_a_while() {
     alone.peer_connects(1, |_| ());
     assert!(alone.is_neighbor(1));
 }
+
+#[test]
+fn neighbor_that_has_dialed_is_an_anchor_before_its_record_is_verified() {
+    let mut stage = Stage::new(&Config::default());
+    let link = stage.peer_admitted(1);
+    let frame = ControlFrame::Connect(stage.connect(1));
+    // The stage would run the verification at once.
+    stage.node.handle(stage.now, Input::Control { link, frame });
+    let addresses: Vec<_> = stage.node.anchors().into_iter().map(|anchor| anchor.addresses).collect();
+    assert_eq!(addresses, [[stage.address(1)]]);
+}
