@@ -87,6 +87,8 @@ struct State {
     disturbed: BTreeMap<SocketAddr, Disturbance>,
     // The addresses on one side of the partition.
     apart: BTreeSet<SocketAddr>,
+    // Senders and receivers between which a firewall drops everything.
+    blocked: BTreeSet<(SocketAddr, SocketAddr)>,
     // Datagrams to or from an address that is on hold.
     held: Vec<Datagram>,
     // NATs, keyed by the private address behind each.
@@ -164,6 +166,7 @@ impl Network {
             latest: BTreeMap::new(),
             disturbed: BTreeMap::new(),
             apart: BTreeSet::new(),
+            blocked: BTreeSet::new(),
             held: Vec::new(),
             nats: BTreeMap::new(),
         };
@@ -230,6 +233,11 @@ impl Network {
         self.shared.state().apart = side.into_iter().collect();
     }
 
+    /// Drops all datagrams between two addresses from now on, as a firewall does.
+    pub fn block(&self, one: SocketAddr, other: SocketAddr) {
+        self.shared.state().blocked.extend([(one, other), (other, one)]);
+    }
+
     /// Ends [`silence`](Self::silence) or [`hold`](Self::hold). Held datagrams are delivered immediately.
     pub fn restore(&self, address: SocketAddr) {
         let mut state = self.shared.state();
@@ -278,7 +286,8 @@ impl Shared {
         let Some(leaves) = host.uplink.pass(now, bytes.len(), uplink, uplink_queue) else { return };
         // Always draw both values, so that changing one condition does not shift the other's random sequence.
         let (lost, jitter) = (share(&mut state.rng), share(&mut state.rng));
-        if lost < self.conditions.loss || state.apart.contains(&from) != state.apart.contains(&to) {
+        let is_apart = state.apart.contains(&from) != state.apart.contains(&to);
+        if lost < self.conditions.loss || is_apart || state.blocked.contains(&(from, to)) {
             return;
         }
         let due = leaves + (self.delay)(from, to).mul_f64(1.0 + self.conditions.jitter * jitter);

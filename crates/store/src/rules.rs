@@ -168,6 +168,11 @@ impl Rules {
         self.0.iter().map(|(channels, _)| channels)
     }
 
+    /// Iterates over the limits of each rule, in the order of [`channels`](Self::channels).
+    pub fn limits(&self) -> impl Iterator<Item = Limits> {
+        self.0.iter().map(|(_, limits)| *limits)
+    }
+
     /// Returns whether there are no rules.
     #[must_use]
     pub const fn is_empty(&self) -> bool {

@@ -2,10 +2,12 @@
 //! 9).
 
 use std::num::NonZeroU64;
+use std::time::Duration;
 
 use prost::Message as _;
 
 use crate::generated as proto;
+use crate::name::ChannelName;
 use crate::pattern::{ChannelPattern, Channels};
 
 /// The id of an archive's store, and the channels that it stores.
@@ -16,6 +18,8 @@ pub struct ArchiveScope {
     pub store: NonZeroU64,
     /// The archived channels. Empty if the list is too large for a member record.
     pub channels: Vec<Channels>,
+    /// The age limit in seconds of each of `channels`, or zero for none. Empty if none is stated.
+    age_limits_s: Vec<u64>,
 }
 
 impl ArchiveScope {
@@ -26,7 +30,21 @@ impl ArchiveScope {
     /// Creates the scope of a store that archives `channels`.
     #[must_use]
     pub const fn new(store: NonZeroU64, channels: Vec<Channels>) -> Self {
-        Self { store, channels }
+        Self { store, channels, age_limits_s: Vec::new() }
+    }
+
+    /// States the age at which the messages of each of `channels` are evicted, in their order.
+    #[must_use]
+    pub fn with_age_limits(self, limits: impl IntoIterator<Item = Option<Duration>>) -> Self {
+        let seconds = |limit: Option<Duration>| limit.map_or(0, |age| age.as_secs().max(1));
+        Self { age_limits_s: limits.into_iter().map(seconds).collect(), ..self }
+    }
+
+    /// Returns the age at which a channel's messages are evicted, if the archive has stated one.
+    #[must_use]
+    pub fn age_limit(&self, channel: &ChannelName) -> Option<Duration> {
+        let rule = self.channels.iter().position(|kept| kept.contains(channel))?;
+        self.age_limits_s.get(rule).filter(|seconds| **seconds > 0).copied().map(Duration::from_secs)
     }
 
     /// Encodes the scope for storage in a file.
@@ -47,7 +65,11 @@ impl ArchiveScope {
             Channels::Matching(pattern) => pattern.as_str().to_owned(),
             Channels::One(name) => name.as_str().to_owned(),
         };
-        proto::ArchiveScope { store: self.store.get(), channels: self.channels.iter().map(text).collect() }
+        proto::ArchiveScope {
+            store: self.store.get(),
+            channels: self.channels.iter().map(text).collect(),
+            age_limits_s: self.age_limits_s.clone(),
+        }
     }
 
     /// Decodes the archive scope in a member record. An invalid scope yields `None` rather than an error, so
@@ -58,10 +80,11 @@ impl ArchiveScope {
             "" => Some(Channels::All),
             text => ChannelPattern::decode(text).ok().map(Channels::Matching),
         };
-        Some(Self::new(
-            NonZeroU64::new(message.store)?,
-            message.channels.iter().map(parse).collect::<Option<_>>()?,
-        ))
+        Some(Self {
+            store: NonZeroU64::new(message.store)?,
+            channels: message.channels.iter().map(parse).collect::<Option<_>>()?,
+            age_limits_s: message.age_limits_s.iter().take(message.channels.len()).copied().collect(),
+        })
     }
 }
 

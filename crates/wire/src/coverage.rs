@@ -25,15 +25,15 @@ const RESERVED: Epoch = Epoch::new(SEQUENCE_MAX).expect("the limit itself");
 /// entry's value is `Coverage::horizon_ms` plus one.
 pub(crate) const ARCHIVE_MARK: (NodeId, Epoch) = key([0; 32]);
 
-/// `HISTORY_END`, `WATERMARK`, `BACKFILL`, `VALUE_DATE`, `FORGOTTEN_DATE` and `MESSAGE_ID` are type codes
-/// for the reserved entries of `Cursor::positions`, which hold metadata instead of a stream's position. The
-/// key of such an entry has a fake node id, whose first eight bytes are the type code.
+/// The following constants are type codes for the reserved entries of `Cursor::positions`, which hold metadata instead
+/// of a stream's position. The key of such an entry has a fake node id, whose first eight bytes are the type code.
 const HISTORY_END: u64 = 1;
 const WATERMARK: u64 = 2;
 const BACKFILL: u64 = 3;
 const VALUE_DATE: u64 = 4;
 const FORGOTTEN_DATE: u64 = 5;
 const MESSAGE_ID: u64 = 6;
+const SKIPPED_UNDER: u64 = 7;
 
 /// How far a cursor has read the archives of its channels.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -52,6 +52,8 @@ pub struct Coverage {
     /// its requested history from an archive in several pages, and otherwise zero. Messages that had expired
     /// by this time are not reported as gaps.
     pub history_ms: u64,
+    /// A hash of the reader's rights, if the watermarks have passed messages that those did not let it read.
+    pub skipped_under: Option<u64>,
 }
 
 /// For each message key, the publish time of the latest value that a subscription has delivered, in ms since
@@ -85,6 +87,7 @@ impl Cursor {
             match (words, NonZeroU64::new(words[1])) {
                 ([0, 0, 0, 0], _) => coverage.horizon_ms = position.previous().get(),
                 ([HISTORY_END, ..], _) => coverage.history_ms = position.get(),
+                ([SKIPPED_UNDER, rights, ..], _) => coverage.skipped_under = Some(rights),
                 ([kind @ (WATERMARK | BACKFILL), _, era, blind_ms], Some(store)) => {
                     let watermark =
                         Watermark { store, era, offset: position.get(), is_backfill: kind == BACKFILL };
@@ -103,6 +106,9 @@ impl Cursor {
         self.positions.insert(ARCHIVE_MARK, position(coverage.horizon_ms.saturating_add(1)));
         if coverage.history_ms > 0 {
             self.positions.insert(entry([HISTORY_END, 0, 0, 0]), position(coverage.history_ms));
+        }
+        if let Some(rights) = coverage.skipped_under {
+            self.positions.insert(entry([SKIPPED_UNDER, rights, 0, 0]), position(1));
         }
         for (Watermark { store, era, offset, is_backfill }, blind_ms) in &coverage.archives {
             let kind = if *is_backfill { BACKFILL } else { WATERMARK };
@@ -207,7 +213,7 @@ mod tests {
             Cursor { channel: ChannelName::new("c").unwrap(), since_ms: 9, positions: [stream].into() };
         let watermark = Watermark::new(NonZeroU64::MAX, 7, 8);
         let archives = vec![(watermark, 3), (Watermark { is_backfill: true, ..watermark }, 0)];
-        let coverage = Coverage { archives, horizon_ms: 4, history_ms: 6 };
+        let coverage = Coverage { archives, horizon_ms: 4, history_ms: 6, skipped_under: Some(u64::MAX) };
         cursor.set_coverage(&coverage);
         cursor.rely_on_archive();
         assert_eq!(cursor.to_string().parse::<Cursor>().unwrap().coverage(), coverage);

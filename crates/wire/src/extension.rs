@@ -137,6 +137,8 @@ pub struct PeerStatus {
     pub uptime: Duration,
     /// Age of the newest message, of any stream, that the neighbor has evicted from its retention.
     pub forgotten_age: Option<Duration>,
+    /// The age up to which the neighbor, or a node that relies on it, may lack messages that the receiver has.
+    pub missed_age: Option<Duration>,
 }
 
 /// The position of a stream, with the age of some of its messages.
@@ -213,6 +215,7 @@ impl Extension {
                 was_offline: status.was_offline,
                 uptime_us: micros(status.uptime),
                 forgotten_age_us: status.forgotten_age.map(micros),
+                missed_age_us: status.missed_age.map(micros),
             }),
             Self::Timelines { streams, ends_baseline } => Kind::Timelines(proto::Timelines {
                 streams: streams.iter().map(StreamTimeline::to_proto).collect(),
@@ -272,6 +275,7 @@ impl Extension {
                 was_offline: status.was_offline,
                 uptime: Duration::from_micros(status.uptime_us),
                 forgotten_age: status.forgotten_age_us.map(Duration::from_micros),
+                missed_age: status.missed_age_us.map(Duration::from_micros),
             }),
             Kind::Timelines(list) => {
                 limit("timelines", list.streams.len(), EXTENSION_STREAMS_MAX)?;

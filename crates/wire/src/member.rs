@@ -135,7 +135,8 @@ impl UnsignedMember {
     /// record already has them. Omits the channel list if it does not fit.
     #[must_use]
     pub fn with_scope(self, scope: &ArchiveScope) -> Self {
-        for scope in [scope.clone(), ArchiveScope::new(scope.store, Vec::new())] {
+        let without_ages = ArchiveScope::new(scope.store, scope.channels.clone());
+        for scope in [scope.clone(), without_ages, ArchiveScope::new(scope.store, Vec::new())] {
             let field = proto::MemberFacts { scope: Some(scope.to_proto()), ..Default::default() };
             if let Some(encoded) = self.encode_with(&field)
                 && scope.channels.len() <= ArchiveScope::ADVERTISED_MAX

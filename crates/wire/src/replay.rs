@@ -63,6 +63,10 @@ pub enum ReplayRequest {
     ValuesAndDamage(ReplayQuery),
     /// Requests the totals of each channel. Earlier releases answer as if the request were [`List`](Self::List).
     Summary(Tier, ReplayQuery),
+    /// Asks the member to copy what the requester retains in memory. [`ReplayReply::End`] confirms the copy.
+    TakeOver,
+    /// Asks the member to pass the next request on to the memory of another one. [`ReplayReply::End`] accepts.
+    Forward(NodeId),
 }
 
 /// The streams or values that a request is about.
@@ -137,6 +141,9 @@ pub enum ReplayReply {
     DamagedValue(DamagedValue),
     /// A part of one channel's totals.
     Channel(ChannelSummary),
+    /// The publish time of the newest message that was evicted from the requested channels, in ms since 1970. This
+    /// frame precedes a listing from memory.
+    Evicted(u64),
 }
 
 /// The messages of one stream that a member holds.
@@ -262,6 +269,8 @@ impl ReplayRequest {
             Self::Receipts => (Tier::Archive, Kind::Receipts(true)),
             Self::Watch(stream) => (Tier::Archive, Kind::Watch(stream.to_proto())),
             Self::Pull => (Tier::Archive, Kind::Pull(true)),
+            Self::TakeOver => (Tier::Memory, Kind::TakeOver(true)),
+            Self::Forward(member) => (Tier::Memory, Kind::Forward(Bytes::copy_from_slice(member.as_bytes()))),
             Self::Scan(tier, scan) => (*tier, Kind::List(scan.query.to_proto())),
         };
         let scan = if let Self::Scan(_, scan) = self { Some(scan.encode()) } else { None };
@@ -301,6 +310,8 @@ impl ReplayRequest {
             Kind::Receipts(_) => Self::Receipts,
             Kind::Watch(stream) => Self::Watch(StreamId::from_proto(&stream)?),
             Kind::Pull(_) => Self::Pull,
+            Kind::TakeOver(_) => Self::TakeOver,
+            Kind::Forward(member) => Self::Forward(NodeId::decode("forward", &member)?),
         })
     }
 }
@@ -379,6 +390,7 @@ impl ReplayReply {
             Self::Damaged(damaged) => Kind::Damaged(damaged.to_proto()),
             Self::DamagedValue(damaged) => Kind::DamagedValue(damaged.to_proto()),
             Self::Channel(summary) => Kind::Channel(summary.to_proto()),
+            Self::Evicted(published_ms) => Kind::EvictedMs(*published_ms),
         };
         let message = proto::ReplayReply { kind: Some(kind) };
         prost::encoding::encode_varint(message.encoded_len() as u64, buffer);
@@ -418,6 +430,7 @@ impl ReplayReply {
             Kind::Damaged(damaged) => Self::Damaged(DamagedBatch::from_proto(damaged)?),
             Kind::DamagedValue(damaged) => Self::DamagedValue(DamagedValue::from_proto(damaged)?),
             Kind::Channel(summary) => Self::Channel(ChannelSummary::from_proto(&summary)?),
+            Kind::EvictedMs(published_ms) => Self::Evicted(published_ms),
         }))
     }
 }

@@ -277,6 +277,13 @@ impl Keyring {
         self.entries.select([member.entry]).pop()
     }
 
+    /// Returns the rights that the holder of an expelled certificate has under the one that replaces it, if any does.
+    pub fn current_rights(&mut self, shown: &MemberCertificate, now: Duration) -> Option<Rights> {
+        let expelled = self.expelled(now);
+        let holder = Member::read([0; 16], std::slice::from_ref(shown.own())).ok()?;
+        Some(successor((&self.roster, &self.entries), &holder, &expelled, now)?.rights.clone())
+    }
+
     /// Records that entries are on disk.
     pub fn note_saved(&mut self, ids: &BTreeSet<KeyId>) {
         self.entries.note_saved(ids);

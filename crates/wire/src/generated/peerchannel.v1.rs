@@ -946,6 +946,10 @@ pub struct ArchiveScope {
     /// Channel patterns. An empty pattern matches every channel. An empty list means not stated.
     #[prost(string, repeated, tag = "2")]
     pub channels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The age limit in seconds of each of `channels`, or zero for none. The first pattern that matches a
+    /// channel decides. An empty list means no limits, or not stated.
+    #[prost(uint64, repeated, tag = "3")]
+    pub age_limits_s: ::prost::alloc::vec::Vec<u64>,
 }
 /// Notifies a node of another join that uses its identity. Feature *epoch recovery*.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1794,6 +1798,9 @@ pub struct PeerStatus {
     /// Age of the newest message, of any stream, that the sender has evicted.
     #[prost(uint64, optional, tag = "5")]
     pub forgotten_age_us: ::core::option::Option<u64>,
+    /// The sender, or a neighbor that relies on it, may lack the receiver's messages up to this age.
+    #[prost(uint64, optional, tag = "6")]
+    pub missed_age_us: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Timelines {
@@ -2316,7 +2323,7 @@ pub struct ReplayRequest {
     /// does not support summaries answers the plain `list`.
     #[prost(bool, tag = "10")]
     pub summary: bool,
-    #[prost(oneof = "replay_request::Kind", tags = "2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "replay_request::Kind", tags = "2, 3, 4, 5, 6, 7, 11, 12")]
     pub kind: ::core::option::Option<replay_request::Kind>,
 }
 /// Nested message and enum types in `ReplayRequest`.
@@ -2342,6 +2349,13 @@ pub mod replay_request {
         /// The archive should fetch the sender's own messages from the sender's memory.
         #[prost(bool, tag = "7")]
         Pull(bool),
+        /// The sender is leaving. Answered by `end` once the member has copied what the sender retains.
+        #[prost(bool, tag = "11")]
+        TakeOver(bool),
+        /// The node id of a member that the sender cannot reach. Answered by `end`. The next request is
+        /// passed on to that member, and must be for its memory.
+        #[prost(bytes, tag = "12")]
+        Forward(::prost::bytes::Bytes),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2422,7 +2436,7 @@ pub struct ReplayRanges {
 pub struct ReplayReply {
     #[prost(
         oneof = "replay_reply::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
     )]
     pub kind: ::core::option::Option<replay_reply::Kind>,
 }
@@ -2461,6 +2475,10 @@ pub mod replay_reply {
         DamagedValue(super::ReplayDamagedValue),
         #[prost(message, tag = "12")]
         Channel(super::ReplayChannel),
+        /// Precedes a listing from memory. The publish time of the newest message that the member has
+        /// evicted from the requested channels.
+        #[prost(uint64, tag = "13")]
+        EvictedMs(u64),
     }
 }
 /// A part of what a member holds of one channel. The reader adds up the parts.
