@@ -29,6 +29,8 @@ pub enum IncompleteReason {
     Forbidden,
     /// The subscription waits for the key of a sealed message, and yields nothing else until it has that.
     KeyMissing,
+    /// The cursor has passed messages that this member had no right to read, and its rights have changed since.
+    RightsChanged,
 }
 
 impl IncompleteReason {
@@ -46,6 +48,7 @@ impl IncompleteReason {
             Self::ArchiveReplaced => "archive_replaced",
             Self::Forbidden => "forbidden",
             Self::KeyMissing => "key_missing",
+            Self::RightsChanged => "rights_changed",
         }
     }
 }
@@ -65,6 +68,7 @@ impl fmt::Display for IncompleteReason {
             Self::ArchiveReplaced => "the archive that this reader last used was replaced or restored",
             Self::Forbidden => "this member lacks the right to read the channel",
             Self::KeyMissing => "this member has yet to get the key of a sealed message",
+            Self::RightsChanged => "this reader has skipped channels that its earlier rights did not allow",
         })
     }
 }

@@ -39,5 +39,5 @@ pub(crate) use self::baseline::Discovery;
 pub(crate) use self::chunked::is_sent_in_chunks;
 pub(crate) use self::dispatch::Broadcast;
 pub(crate) use self::env::{BroadcastEvent, broadcast_env};
-pub(crate) use self::stream::{COMPARED_AFTER_END, Inbound};
+pub(crate) use self::stream::{COMPARED_AFTER_END, Inbound, is_verifiable};
 pub use self::tree::Interest;

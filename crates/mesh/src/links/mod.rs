@@ -25,7 +25,7 @@ pub(crate) use self::closing::{Closed, FINISH_TIMEOUT};
 pub(crate) use self::handshake::{DuplicateVerdict, HEALING, HEALING_MAX, LINKS_MAX};
 pub(crate) use self::link::{Level, Link, LinkState};
 pub(crate) use self::per_link::PerLink;
-pub(crate) use self::status::{Arrival, NeighborStatus, SEPARATIONS_KEPT, Separation};
+pub(crate) use self::status::{Arrival, Missed, NeighborStatus, SEPARATIONS_KEPT, Separation};
 pub(crate) use self::vivaldi::Vivaldi;
 use crate::context::{Context, Suspension, Timer};
 use crate::input::LinkId;

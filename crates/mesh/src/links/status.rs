@@ -17,6 +17,9 @@ const TRANSIT_MAX: Duration = Duration::from_secs(10);
 /// Time after a link is established in which its neighbor's status can reveal a loss.
 pub(crate) const SEPARATIONS_KEPT: Duration = Duration::from_secs(60);
 
+/// Maximum number of times that a neighbor can have the timelines of an ever longer absence sent in quick succession.
+const ABSENCES_MAX: u8 = 4;
+
 /// Whether a new neighbor was joining, returning or already connected to the mesh when its link came up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Arrival {
@@ -24,6 +27,8 @@ pub(crate) enum Arrival {
     Joining,
     /// The neighbor or this node is reconnecting after having been unreachable.
     Returning,
+    /// The neighbor is not joining, yet this node has never known it. It may have joined in another partition.
+    Unknown,
     /// The neighbor was already a member, and had not lost its connection to the mesh.
     #[default]
     Connected,
@@ -42,6 +47,15 @@ impl Separation {
     }
 }
 
+/// The times from which a neighbor may have missed the messages of ended streams.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Missed {
+    /// For the streams in the stream table.
+    pub(crate) recent: Moment,
+    /// For dormant streams, which are too many to send without a known absence.
+    pub(crate) dormant: Option<Moment>,
+}
+
 /// The role and uptime that a neighbor has reported in its status frames. A neighbor that lacks the custody
 /// feature sends no such frames, and is treated as a custodian.
 #[derive(Debug, Default)]
@@ -49,25 +63,91 @@ pub(crate) struct NeighborStatus {
     arrival: Arrival,
     /// This node's own absence, and the time since the neighbor failed.
     separations: Vec<Separation>,
-    joined: Option<Moment>,
+    /// The latest time at which the neighbor may have joined.
+    joined_by: Option<Moment>,
     forgotten: Option<Moment>,
+    /// The start of the longest absence that the neighbor has claimed, and when it did.
+    absent: Option<(Moment, Time)>,
+    absences: u8,
+    /// The start of the longest absence that this node claims towards the neighbor.
+    claimed: Option<Moment>,
     transient: bool,
     leaving: bool,
 }
 
 impl NeighborStatus {
     pub(crate) fn new(arrival: Arrival, separations: Vec<Separation>) -> Self {
-        Self { arrival, separations, ..Self::default() }
+        let claimed = separations.iter().map(|separation| separation.since).min();
+        Self { arrival, separations, claimed, ..Self::default() }
     }
 
-    /// Applies a status frame. Returns whether the neighbor may have missed messages. If so, this node must
-    /// send it the publish times (timelines) of its streams.
-    pub(crate) fn update(&mut self, now: Time, status: PeerStatus) -> bool {
+    /// Applies a status frame. Returns what the neighbor may have missed, unless it was told of that before.
+    pub(crate) fn update(&mut self, now: Time, status: PeerStatus) -> Option<Missed> {
         (self.transient, self.leaving) = (!status.custodian, status.leaving);
         self.forgotten = status.forgotten_age.map(|age| Moment::at(now).minus(age));
-        let first = self.joined.is_none();
-        self.joined.get_or_insert(Moment::at(now).minus(status.uptime).minus(TRANSIT_MAX));
-        first && (status.was_offline || self.arrival != Arrival::Connected)
+        let first = self.joined_by.is_none();
+        self.joined_by.get_or_insert(Moment::at(now).minus(status.uptime));
+
+        // Releases up to 0.4.0 do not say since when they were offline.
+        let age = status.missed_age.or((first && status.was_offline).then_some(status.uptime));
+        let is_longer = age.is_some_and(|age| self.note_absence(now, Moment::at(now).minus(age)));
+        if is_longer || (first && self.arrival != Arrival::Connected) { self.missed() } else { None }
+    }
+
+    /// Returns what the neighbor may have missed, once it has sent a status.
+    pub(crate) fn missed(&self) -> Option<Missed> {
+        let recent = self.needs_since()?;
+        let apart_since = match self.arrival {
+            Arrival::Unknown => Some(recent),
+            _ => self.claimed.map(|since| since.max(recent)),
+        };
+        Some(Missed { recent, dormant: self.absence().into_iter().chain(apart_since).min() })
+    }
+
+    /// Records an absence that the neighbor claims. Returns whether it is longer than the earlier ones.
+    fn note_absence(&mut self, now: Time, since: Moment) -> bool {
+        if self.recent_absence(now).is_none() {
+            self.absences = 0;
+        }
+        let is_longer = self.absences < ABSENCES_MAX && self.absence().is_none_or(|known| since < known);
+        if is_longer {
+            self.absent = Some((since, now));
+            self.absences += 1;
+        }
+        is_longer
+    }
+
+    /// Returns the earliest time at which the absence that the neighbor has claimed may have begun.
+    pub(crate) fn absence(&self) -> Option<Moment> {
+        self.absent.map(|(since, _)| since.minus(TRANSIT_MAX))
+    }
+
+    /// Returns the start of an absence that the neighbor has just claimed.
+    pub(crate) fn recent_absence(&self, now: Time) -> Option<Moment> {
+        let (since, at) = self.absent?;
+        (now.since(at) < SEPARATIONS_KEPT).then_some(since)
+    }
+
+    /// Returns the time from which the neighbor needs timelines, for itself or for another node.
+    pub(crate) fn needs_since(&self) -> Option<Moment> {
+        self.absence().into_iter().chain(self.joined()).min()
+    }
+
+    pub(super) const fn claim(&mut self, since: Moment) {
+        self.claimed = Some(since);
+    }
+
+    pub(crate) const fn claimed(&self) -> Option<Moment> {
+        self.claimed
+    }
+
+    pub(crate) fn has_claimed(&self, since: Moment) -> bool {
+        self.claimed.is_some_and(|claimed| claimed <= since)
+    }
+
+    /// Returns whether the neighbor certainly joined before `moment`.
+    pub(crate) fn joined_before(&self, moment: Moment) -> bool {
+        self.joined().is_some_and(|joined| joined < moment.minus(TRANSIT_MAX))
     }
 
     /// Returns whether the neighbor's `status` shows that it has discarded messages from a period in which it
@@ -94,8 +174,8 @@ impl NeighborStatus {
     }
 
     /// Returns the earliest time at which the neighbor may have joined.
-    pub(crate) const fn joined(&self) -> Option<Moment> {
-        self.joined
+    pub(crate) fn joined(&self) -> Option<Moment> {
+        self.joined_by.map(|joined| joined.minus(TRANSIT_MAX))
     }
 
     /// Returns the time of the newest message that the neighbor has forgotten.
@@ -109,6 +189,11 @@ impl NeighborStatus {
 
     pub(crate) const fn is_custodian(&self) -> bool {
         !self.transient
+    }
+
+    /// Returns the time by which the neighbor had joined, if it has reported that it is a custodian.
+    pub(crate) fn keeps_messages_since(&self) -> Option<Moment> {
+        self.joined_by.filter(|_| !self.transient)
     }
 
     pub(crate) const fn is_leaving(&self) -> bool {

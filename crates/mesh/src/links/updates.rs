@@ -8,9 +8,9 @@ use peerchannel_wire::{
     ControlFrame, Extension, Features, LinkKind, NodeAddress, PeerStatus, RelayAddress, StreamId, StreamRange,
 };
 
-use super::Links;
 use super::link::Level;
-use crate::context::{ChannelMap, Context, Paced};
+use super::{Links, Missed};
+use crate::context::{ChannelMap, Context, Moment, Paced};
 use crate::input::LinkId;
 use crate::time::Time;
 
@@ -20,9 +20,7 @@ pub(crate) struct StatusChange {
     pub(crate) first: bool,
     /// Whether the neighbor has become a custodian.
     pub(crate) promoted: bool,
-    /// Whether the neighbor may have missed messages. If so, this node must send it the publish times
-    /// (timelines) of its streams.
-    pub(crate) missed: bool,
+    pub(crate) missed: Option<Missed>,
     /// The age of the newest messages that the neighbor has already discarded. It is set only if those
     /// messages were published while the neighbor was partitioned from this node.
     pub(crate) forgotten: Option<Duration>,
@@ -68,6 +66,13 @@ impl Links {
     pub(crate) fn on_moved(&mut self, id: LinkId, address: SocketAddr) {
         if let Some(link) = self.get_mut(id) {
             link.address = address;
+        }
+    }
+
+    /// Makes this node's status on a link claim an absence that began at `since`.
+    pub(crate) fn claim_absence(&mut self, id: LinkId, since: Moment) {
+        if let Some(link) = self.get_mut(id) {
+            link.status.claim(since);
         }
     }
 

@@ -585,7 +585,7 @@ impl Membership {
     pub(crate) fn on_member_pull(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, nodes: Vec<NodeId>) {
         let known: Vec<NodeId> = nodes
             .into_iter()
-            .filter(|node| *node == env.cx.me.node || self.members.get(*node).is_some())
+            .filter(|node| *node == env.cx.me.node || self.statement_of(*node).is_some())
             .collect();
         self.queue_records(env, now, from, known);
     }

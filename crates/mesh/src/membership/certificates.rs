@@ -63,6 +63,10 @@ impl Certificates {
         self.expelled.contains_key(&node)
     }
 
+    pub(crate) fn expelled(&self) -> impl Iterator<Item = NodeId> {
+        self.expelled.keys().copied()
+    }
+
     pub(crate) fn has_expelled_any(&self) -> bool {
         !self.expelled.is_empty()
     }
@@ -158,6 +162,24 @@ impl Membership {
         }
     }
 
+    /// Returns whether a statement is about a departed publisher whose record this node has requested.
+    pub(super) fn is_recalled(&self, member: &Member) -> bool {
+        let node = member.record.facts().node;
+        self.certificates.own.is_some()
+            && member.status != MemberStatus::Alive
+            && self.rumors.is_pulled(node)
+            && self.members.get(node).is_none()
+    }
+
+    /// Keeps the record of a departed publisher for the neighbors that have missed its messages.
+    pub(crate) fn keep_former(&mut self, member: Member) {
+        if self.certificates.own.is_some()
+            && let Some(evicted) = self.former.insert(member)
+        {
+            self.events.push_back(MembershipEvent::RecordForgotten(evicted));
+        }
+    }
+
     /// Records that a member's signature and certificate were accepted.
     pub(super) fn note_certified(&mut self, node: NodeId) {
         if self.certificates.expelled.remove(&node).is_some() {
@@ -171,6 +193,7 @@ impl Membership {
     /// Removes a member whose certificate is no longer accepted.
     pub(crate) fn expel(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
         self.certificates.expel(node, self.members.is_alive(node).then_some(now));
+        self.former.remove(node);
         let inside = self.members.is_inside(node);
         let already_reported = self.just_failed.remove(&node).is_some();
         if let Some(member) = self.members.expel(node)

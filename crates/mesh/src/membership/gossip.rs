@@ -189,7 +189,7 @@ impl Membership {
             let member = if node == env.cx.me.node {
                 self.record.clone().map(|record| Member { status: MemberStatus::Alive, record })
             } else {
-                self.members.get(node).cloned()
+                self.members.get(node).or_else(|| self.former.get(node)).cloned()
             };
             // The member was removed from the table meanwhile.
             let Some(member) = member else { continue };

@@ -308,6 +308,7 @@ impl Members {
         }
         row.sum = MemberSum::of(&MemberMark::of(&member));
         (row.member, row.since) = (member, now);
+        row.recalled = false;
         self.count(place, was_present, present);
         self.add_to_sum(node);
         self.enforce_limits();
@@ -454,12 +455,28 @@ impl Members {
         overdue.map(|row| row.member.clone()).collect()
     }
 
-    /// Removes expired tombstones and idle rate-limiting state.
-    pub(crate) fn forget_old(&mut self, now: Time) {
+    /// Marks a tombstone as one of a long-past departure, which comparisons of tables omit.
+    pub(super) fn mark_recalled(&mut self, node: NodeId) {
+        let Some(row) = self.table.get_mut(node) else { return };
+        row.recalled = true;
+        if std::mem::take(&mut row.counted) {
+            self.sum = self.sum.minus(row.sum);
+        }
+    }
+
+    /// Iterates over the members, without those whose records were fetched only to verify old messages.
+    pub(crate) fn current(&self) -> impl Iterator<Item = &Member> {
+        self.table.iter().filter(|row| !row.recalled).map(|row| &row.member)
+    }
+
+    /// Removes and returns expired tombstones, and removes idle rate-limiting state.
+    pub(crate) fn forget_old(&mut self, now: Time) -> Vec<Member> {
+        let mut forgotten = Vec::new();
         let (sum, rate_limits) = (&mut self.sum, &mut self.rate_limits);
         self.table.retain(
             |row| row.is_alive() || now.since(row.since) < TOMBSTONE_LIFETIME,
             |gone| {
+                forgotten.push(gone.member.clone());
                 rate_limits.remove(&gone.node());
                 if gone.counted {
                     *sum = sum.minus(gone.sum);
@@ -470,6 +487,7 @@ impl Members {
             rate_limits.changes.full_at() > now
                 || rate_limits.doubted.is_some_and(|(at, _)| now.since(at) < DOUBT_RETENTION)
         });
+        forgotten
     }
 
     /// Returns whether the table lists a member as suspended.

@@ -16,6 +16,7 @@ mod certificates;
 mod digest_ranges;
 mod doubts;
 mod flap_damping;
+mod former;
 mod gossip;
 mod members;
 mod own_record;
@@ -38,6 +39,7 @@ use peerchannel_wire::{ArchiveScope, Epoch, Member, MemberRecord, NodeId, WebSoc
 use self::certificates::Certificates;
 pub(crate) use self::certificates::Certification;
 use self::flap_damping::JustFailed;
+use self::former::FormerPublishers;
 use self::gossip::GossipQueue;
 pub use self::members::MemberView;
 use self::members::Members;
@@ -74,6 +76,7 @@ pub(crate) struct Membership {
     own_changed: Time,
     refuting: Refuting,
     certificates: Certificates,
+    former: FormerPublishers,
     /// Whether the application was notified that the initial member table is complete.
     synced: bool,
     /// The state of the initial member table download. `None` before the first link, and once the table is
@@ -125,6 +128,7 @@ impl Membership {
             own_changed: cx.started,
             refuting: Refuting::default(),
             certificates: Certificates::default(),
+            former: FormerPublishers::default(),
             synced: false,
             knows_baseline: false,
             is_founder: false,
@@ -172,6 +176,11 @@ impl Membership {
         &self.members
     }
 
+    /// Returns the record and status of a member or a former publisher.
+    pub(crate) fn statement_of(&self, node: NodeId) -> Option<&Member> {
+        self.members.get(node).or_else(|| self.former.get(node))
+    }
+
     pub(crate) const fn certificates(&self) -> &Certificates {
         &self.certificates
     }
@@ -212,6 +221,8 @@ pub(crate) enum MembershipEvent {
     /// Another member reported that it has a link to a member that this node suspects of having failed. The
     /// suspected member may therefore be worth dialing.
     SuspectVouched,
+    /// The record of a former publisher was evicted.
+    RecordForgotten(NodeId),
     /// The certificate in a member's record was accepted.
     Certified(NodeId),
     /// The neighbor on `link` sent a record of the member `node`, and the record's epoch is the latest that

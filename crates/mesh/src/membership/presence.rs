@@ -80,7 +80,7 @@ impl Membership {
         let news = known.is_none_or(|known| rank(&member) > rank(known));
         let verified = known.is_some_and(|known| known.record == member.record);
         let (is_unknown, is_end) = (known.is_none(), status != MemberStatus::Alive && news);
-        if is_end && !self.may_report_departure(env, now, from, is_unknown) {
+        if is_end && !self.is_recalled(&member) && !self.may_report_departure(env, now, from, is_unknown) {
             return env.cx.overloaded("reports of members that are gone");
         }
         if verified || !self.members.is_news(&member, || env.links.reaches(node)) {
@@ -143,7 +143,11 @@ impl Membership {
             }
             return env.cx.send_control(link, peerchannel_wire::ControlFrame::Members(vec![member]));
         }
+        let is_recalled = self.is_recalled(&member);
         self.apply(env, now, Some(from), &member);
+        if is_recalled {
+            self.members.mark_recalled(node);
+        }
         self.complete_snapshot(env.cx, now, node);
     }
 
@@ -301,9 +305,13 @@ impl Membership {
         true
     }
 
-    /// Removes expired tombstones.
-    pub(crate) fn forget_tombstones(&mut self, now: Time) {
-        self.members.forget_old(now);
+    /// Removes expired tombstones. It keeps the records of those members that `has_published`.
+    pub(crate) fn forget_tombstones(&mut self, now: Time, has_published: impl Fn(NodeId) -> bool) {
+        for member in self.members.forget_old(now) {
+            if has_published(member.record.facts().node) {
+                self.keep_former(member);
+            }
+        }
     }
 
     /// Returns whether the mesh is small enough to be fully connected.

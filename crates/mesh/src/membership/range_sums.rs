@@ -43,7 +43,7 @@ impl Members {
         (self.sum, self.oldest_tombstone) = (MemberSum::default(), None);
         let (level, bound) = (self.level, self.bound);
         for row in self.table.iter_mut() {
-            row.counted = level == 0 || row.place < bound;
+            row.counted = !row.recalled && (level == 0 || row.place < bound);
             if row.counted {
                 self.sum = self.sum.plus(row.sum);
                 if !row.is_alive() && self.oldest_tombstone.is_none_or(|first| row.since < first) {
@@ -102,7 +102,7 @@ impl Members {
 
 fn is_compared(row: &Row, level: u32, bound: u64, now: Time) -> bool {
     let fresh = row.is_alive() || now.since(row.since) < TOMBSTONE_COMPARED_FOR;
-    fresh && (level == 0 || row.place < bound)
+    fresh && !row.recalled && (level == 0 || row.place < bound)
 }
 
 #[cfg(test)]
@@ -140,7 +140,7 @@ mod tests {
                 let node = id(rng.below(80));
                 match rng.below(12) {
                     0 => members.set_linked(node, step % 2 == 0),
-                    1 => members.forget_old(now),
+                    1 => _ = members.forget_old(now),
                     2 => _ = members.lower_level(),
                     3 => members.raise_level(),
                     4 => now = now + Duration::from_secs(rng.below(40) as u64),

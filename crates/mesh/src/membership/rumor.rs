@@ -164,6 +164,10 @@ impl Rumors {
         true
     }
 
+    pub(super) fn is_pulled(&self, node: NodeId) -> bool {
+        self.asked.contains_key(&node)
+    }
+
     /// Clears the pending pull of a record that has arrived.
     pub(super) fn note_heard(&mut self, node: NodeId) {
         self.asked.remove(&node);

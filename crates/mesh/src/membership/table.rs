@@ -33,12 +33,14 @@ pub(crate) struct Row {
     pub(crate) linked: bool,
     /// Whether the member table's running hash sum includes this row.
     pub(crate) counted: bool,
+    /// Whether the member departed long ago, and its record was fetched only to verify its messages.
+    pub(crate) recalled: bool,
 }
 
 impl Row {
     pub(crate) fn new(member: Member, since: Time, place: u64, sum: MemberSum, linked: bool) -> Self {
         let head = head(&member.record.facts().node);
-        Self { head, member, since, place, sum, linked, counted: false }
+        Self { head, member, since, place, sum, linked, counted: false, recalled: false }
     }
 
     pub(crate) fn node(&self) -> NodeId {

@@ -78,6 +78,7 @@ impl Node {
                 self.overlay.defer_dials_to_peers(&mut overlay_env!(self), now);
             }
             MembershipEvent::SuspectVouched => self.overlay.maintain_soon(&mut self.cx, now),
+            MembershipEvent::RecordForgotten(node) => self.broadcast.note_unverifiable(node),
             MembershipEvent::Certified(node) => {
                 self.broadcast.release_uncertified(&mut broadcast_env!(self), now, node);
             }

@@ -91,9 +91,14 @@ impl Node {
         if status.custodian {
             self.broadcast.note_custodian_met();
         }
-        if change.missed {
-            self.broadcast.send_missed_timelines(&mut broadcast_env!(self), now, from);
+        if let Some(missed) = change.missed {
+            self.broadcast.send_missed_timelines(&mut broadcast_env!(self), now, from, missed);
         }
+        if let Some((older, since)) = self.broadcast.neighbor_to_ask(&self.links, now) {
+            self.links.claim_absence(older, since);
+            self.publish.send_status(&mut publish_env!(self), now, older);
+        }
+        self.publish.ack_unsynced(&mut publish_env!(self));
         if change.first {
             self.broadcast.offer_unselected(&mut broadcast_env!(self), now, from);
         }

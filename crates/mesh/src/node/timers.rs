@@ -118,7 +118,7 @@ impl Node {
         for id in self.membership.unproven_links(&self.links, now) {
             self.drop_link(now, id, DisconnectReason::NotUsefulNeighbor);
         }
-        self.membership.forget_tombstones(now);
+        self.membership.forget_tombstones(now, |node| self.broadcast.streams().has_origin(node));
         self.policy.expire_backoffs(now);
         self.broadcast.expire(&mut broadcast_env!(self), now);
         self.publish.repeat_status(&mut publish_env!(self), now);

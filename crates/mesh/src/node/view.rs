@@ -63,7 +63,7 @@ impl Node {
             addresses: self.cx.me.addresses.clone(),
             metadata: self.membership.metadata().clone(),
         };
-        std::iter::once(me).chain(self.membership.members().iter().map(MemberView::of))
+        std::iter::once(me).chain(self.membership.members().current().map(MemberView::of))
     }
 
     /// Returns a member other than this node, if it is known.
@@ -143,7 +143,7 @@ impl Node {
 
     /// Returns the other members that advertise themselves as archives, with their status.
     pub fn archives(&self) -> impl Iterator<Item = (NodeId, MemberStatus)> {
-        let archives = self.membership.members().iter().filter(|member| member.record.is_archive());
+        let archives = self.membership.members().current().filter(|member| member.record.is_archive());
         archives.map(|member| (member.record.facts().node, member.status))
     }
 

@@ -13,6 +13,7 @@
 
 mod deferred;
 mod evicted;
+mod eviction_times;
 mod newest;
 mod ring;
 mod values;
@@ -30,6 +31,7 @@ use peerchannel_wire::{
 pub(crate) use self::deferred::Proof;
 pub use self::deferred::VerifyFn;
 use self::deferred::{VERIFY_COST, Validity, Verifier};
+use self::eviction_times::EvictionTimes;
 pub(crate) use self::newest::Newest;
 use self::ring::{Entry, Ring};
 use self::values::Values;
@@ -89,6 +91,7 @@ pub(crate) struct Store {
     /// The first message that a reader may lack, for each stream whose publisher waits for one.
     awaited: BTreeMap<StreamId, Sequence>,
     values: Values,
+    evictions: EvictionTimes,
     /// Newly stored batches that the driver has not collected yet. `None` unless this node is an archive.
     journal: Option<Vec<LoggedBatch>>,
     /// `None` unless the driver has enabled deferred verification.
@@ -107,6 +110,7 @@ impl Store {
             largest: BTreeSet::new(),
             awaited: BTreeMap::new(),
             values: Values::new(limit / 8 * VALUES_EIGHTHS),
+            evictions: EvictionTimes::default(),
             journal: None,
             verifier: None,
         }
@@ -140,6 +144,18 @@ impl Store {
 
     pub(crate) fn take_journal(&mut self) -> Vec<LoggedBatch> {
         self.journal.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Returns the message before the first one of a stream that the driver has yet to collect.
+    pub(crate) fn journal_position(&self, stream: &StreamId) -> Option<Sequence> {
+        let of_stream = self.journal.iter().flatten().filter(|logged| logged.stream == *stream);
+        of_stream.map(|logged| logged.batch.first().previous()).min()
+    }
+
+    /// Returns whether older messages of `origin` would stay in the store, rather than be evicted next.
+    fn has_room_for(&self, origin: NodeId) -> bool {
+        let own = self.origins.get(&origin).copied().unwrap_or(0);
+        self.bytes() < self.limit / 8 * 7 || 2 * own <= self.room_for(origin)
     }
 
     pub(crate) const fn bytes(&self) -> usize {
@@ -400,6 +416,7 @@ impl Store {
     /// Removes all batches of a stream.
     fn forget(&mut self, stream: &StreamId) {
         let Some(ring) = self.rings.remove(stream) else { return };
+        self.evictions.note(&stream.channel, ring.newest_ms());
         self.move_front(stream, ring.first_age(), None);
         let bytes = ring.iter().map(|entry| entry.retained.cost()).sum();
         self.count(stream.origin, 0, bytes);
@@ -409,9 +426,13 @@ impl Store {
         while self.bytes() > self.limit {
             let Some(origin) = self.origin_to_shrink() else { return };
             let Some((stream, first)) = self.oldest(origin) else { return };
-            if !self.spare_if_awaited(&stream, first) {
-                self.remove(&stream, first);
+            if self.spare_if_awaited(&stream, first) {
+                continue;
             }
+            if let Some(published_ms) = self.peek(&stream, first).map(|it| it.batch.published_ms()) {
+                self.evictions.note(&stream.channel, published_ms);
+            }
+            self.remove(&stream, first);
         }
     }
 

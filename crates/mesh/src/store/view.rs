@@ -5,9 +5,10 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use peerchannel_wire::{Attributes, Batch, ChannelName, Channels, Listed, Sequence, StreamId};
+use peerchannel_wire::{Attributes, Batch, ChannelName, Channels, Listed, NodeId, Sequence, StreamId};
 
 use super::Store;
+use super::ring::Ring;
 
 /// The batches and latest values that a node holds in memory.
 ///
@@ -70,6 +71,35 @@ impl<'a> Retention<'a> {
             let is_after = after.is_none_or(|after| (&stream.channel, key) > (&after.0, &after.1));
             (is_after && channels.contains(&stream.channel)).then_some((stream, &retained.batch))
         })
+    }
+
+    /// Returns the messages that are retained of one stream.
+    #[must_use]
+    pub fn stream(self, stream: &StreamId) -> Listed {
+        let mut listed = Listed::new(stream.clone());
+        for entry in self.store.rings.get(stream).into_iter().flat_map(Ring::iter) {
+            listed.add(&entry.retained.batch);
+        }
+        listed
+    }
+
+    /// Returns whether older messages of a publisher would stay in retention, rather than be evicted next.
+    #[must_use]
+    pub fn has_room_for(self, origin: NodeId) -> bool {
+        self.store.has_room_for(origin)
+    }
+
+    /// Returns whether nothing is retained.
+    #[must_use]
+    pub const fn is_empty(self) -> bool {
+        self.store.bytes() == 0
+    }
+
+    /// Returns the publish time of the newest message that was evicted from `channels`, in ms since 1970. If thousands
+    /// of channels have had evictions, it may be that of another channel.
+    #[must_use]
+    pub fn evicted_ms(self, channels: &Channels) -> Option<u64> {
+        self.store.evictions.newest(channels)
     }
 
     /// Returns whether latest values of any of `channels` were evicted.

@@ -23,10 +23,10 @@ const STEPS: usize = 400;
 
 /// The pinned runs, each as (seed, number of nodes, expected transcript hash).
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0xd0d9_167b_24ae_7ead),
-    (2, 14, 0x51a0_273c_a362_f5c2),
-    (3, 20, 0x7013_4b51_04e3_db55),
-    (4, 32, 0x6f27_3766_6ad9_550b),
+    (1, 5, 0xd616_1e80_8dfc_bd62),
+    (2, 14, 0xd382_01da_89b0_4db2),
+    (3, 20, 0x9b81_d2d3_8a64_14f4),
+    (4, 32, 0x6e1f_c988_414d_ed26),
 ];
 
 #[test]

@@ -1,7 +1,6 @@
 //! Tracking of the periods in which this node may have missed messages.
 //!
-//! This module records when the node joined the mesh, and when it had no neighbors. It also records the time
-//! of the newest message among the streams that the node has expired.
+//! This module records when the node joined the mesh, when it had no neighbors, and when it lost contact with members.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -46,8 +45,6 @@ pub(crate) struct Absence {
     link_failure: Option<Time>,
     /// The start and end of the latest pause of the process.
     pause: Option<(Moment, Time)>,
-    /// The time of the newest message among all streams that this node has expired.
-    forgotten: Option<Moment>,
     /// The members that were declared failed, each with the time of its last contact (an estimate), oldest
     /// first. They may still be running in another partition.
     failures: VecDeque<(NodeId, Moment)>,
@@ -67,7 +64,6 @@ impl Absence {
             met_custodian: false,
             link_failure: None,
             pause: None,
-            forgotten: None,
             failures: VecDeque::new(),
             evicted_failure: None,
             reports: TokenBucket::default(),
@@ -78,9 +74,7 @@ impl Absence {
     /// in which this node's clock was stopped.
     pub(crate) fn age_by(&mut self, time: Duration) {
         let failures = self.failures.iter_mut().map(|(_, at)| at).chain(&mut self.evicted_failure);
-        for at in
-            [&mut self.joined, &mut self.absent_since].into_iter().chain(&mut self.forgotten).chain(failures)
-        {
+        for at in [&mut self.joined, &mut self.absent_since].into_iter().chain(failures) {
             *at = at.minus(time);
         }
     }
@@ -110,12 +104,6 @@ impl Absence {
 
     pub(crate) const fn note_custodian(&mut self) {
         self.met_custodian = true;
-    }
-
-    /// Records that this node has expired a stream, and so can no longer serve its messages. `newest` is the
-    /// time of the stream's newest message.
-    pub(crate) fn note_expired(&mut self, newest: Option<Moment>) {
-        self.forgotten = self.forgotten.max(newest);
     }
 
     pub(crate) fn member_failed(&mut self, now: Time, node: NodeId) {
@@ -179,13 +167,13 @@ impl Absence {
     }
 
     /// Returns the status that this node reports to its neighbors: its uptime, whether it was offline
-    /// recently, and the age of its newest expired or `unverifiable` message. The status's role field is left at
+    /// recently, and the age of its newest `forgotten` message. The status's role field is left at
     /// its default.
-    pub(crate) fn status(&self, now: Time, unverifiable: Option<Moment>) -> PeerStatus {
+    pub(crate) fn status(&self, now: Time, forgotten: Option<Moment>) -> PeerStatus {
         let mut status = PeerStatus::default();
         status.was_offline = self.absent_since(now).is_some();
         status.uptime = Moment::at(now).since(self.joined);
-        status.forgotten_age = self.forgotten.max(unverifiable).map(|at| Moment::at(now).since(at));
+        status.forgotten_age = forgotten.map(|at| Moment::at(now).since(at));
         status
     }
 }

@@ -7,6 +7,7 @@
 
 mod absence;
 mod exchange;
+mod missed;
 mod reconnect;
 mod selected;
 mod timeline_queue;

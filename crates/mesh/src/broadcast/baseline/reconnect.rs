@@ -35,17 +35,21 @@ impl JoinBaseline {
         joining: bool,
         apart: bool,
     ) -> NeighborStatus {
-        // After its own absence, this node may hold messages that no other node has.
-        let arrival = match (joining, apart || self.absence.absent_since(now).is_some()) {
-            (true, _) => Arrival::Joining,
-            (false, true) => Arrival::Returning,
-            (false, false) => Arrival::Connected,
-        };
         let unseen = membership
             .members()
             .get(peer)
             .map_or(membership.members().is_complete(), |member| member.status == MemberStatus::Failed);
         let failed_since = if unseen && !joining { self.absence.failed_since(peer) } else { None };
+        // After its own absence, this node may hold messages that no other node has.
+        let arrival = if joining {
+            Arrival::Joining
+        } else if unseen && failed_since.is_none() {
+            Arrival::Unknown
+        } else if apart || self.absence.absent_since(now).is_some() {
+            Arrival::Returning
+        } else {
+            Arrival::Connected
+        };
         let partition = failed_since.map(|since| Separation { since, until: None });
         NeighborStatus::new(arrival, self.absence.separation(now).into_iter().chain(partition).collect())
     }

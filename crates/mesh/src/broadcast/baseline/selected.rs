@@ -30,6 +30,9 @@ impl JoinBaseline {
             streams.local().channels().map(|channel| env.cx.own_stream(channel)).filter(&adds).collect();
         let others = streams.iter().filter(|(stream, inbound)| adds(stream) && is_news(stream, inbound));
         ids.extend(others.map(|(stream, _)| stream.clone()));
+        let absence = link.status.absence().into_iter();
+        let dormant = absence.flat_map(|since| streams.dormant_since(since));
+        ids.extend(dormant.filter(|it| adds(it) && is_verifiable(env.cx, env.membership, it)).cloned());
 
         let complete = self.knows_all(streams) && streams.is_custodian();
         let neighbor = self.peers.of_mut(link);

@@ -12,7 +12,6 @@ use super::JoinBaseline;
 use crate::broadcast::env::Env;
 use crate::broadcast::stream::{
     ENDED_STREAM_LIFETIME_CROWDED, Evidence, FollowError, Inbound, Repair, StreamTable, has_ended, is_active,
-    is_verifiable,
 };
 use crate::context::{Moment, Timeline, Timer};
 use crate::input::LinkId;
@@ -79,31 +78,6 @@ impl JoinBaseline {
         self.send_timelines(env, streams, now, id, ids);
     }
 
-    /// Sends stream timelines to a neighbor that was unreachable, so that the neighbor learns of messages
-    /// that it may have missed.
-    ///
-    /// Only streams that have advanced since the neighbor joined are included. Streams that the neighbor will
-    /// learn of from digests or from its baseline are left out.
-    pub(crate) fn send_missed_timelines(
-        &mut self,
-        env: &mut Env<'_>,
-        streams: &StreamTable,
-        now: Time,
-        id: LinkId,
-    ) {
-        let Some(link) = env.links.get(id) else { return };
-        let Some(joined) = link.status.joined() else { return };
-        let missed = |(stream, inbound): &(&StreamId, &Inbound)| {
-            let omitted =
-                !inbound.is_proven() || inbound.is_over() || has_ended(env.cx, env.membership, stream);
-            let sent = link.status.is_joining() && is_in_baseline(env, now, stream, inbound);
-            let verifiable = is_verifiable(env.cx, env.membership, stream);
-            omitted && !sent && (verifiable || !inbound.is_proven()) && inbound.advanced_since(joined)
-        };
-        let ids: Vec<StreamId> = streams.iter().filter(missed).map(|(stream, _)| stream.clone()).collect();
-        self.send_timelines(env, streams, now, id, ids);
-    }
-
     /// Forwards the timeline of a stream in which this node skipped messages as history.
     ///
     /// This node will never forward the skipped messages. A neighbor that joined earlier may still need them,
@@ -123,7 +97,7 @@ impl JoinBaseline {
             .links
             .flooding()
             .filter(|link| !inbound.sources().has(link.id, inbound.processed()))
-            .filter(|link| link.status.joined().is_some_and(|joined| inbound.advanced_since(joined)))
+            .filter(|link| link.status.needs_since().is_some_and(|since| inbound.advanced_since(since)))
             .map(|link| link.id)
             .collect();
         for id in concerned {
@@ -175,7 +149,7 @@ impl JoinBaseline {
         };
         let is_known = |stream: &StreamId| streams.timeline_of(env.cx, stream).is_some();
         let known = ids.into_iter().filter(|stream| link.follows(stream) && is_known(stream)).collect();
-        let limit = env.cx.config.streams_max + env.cx.config.channels_per_join();
+        let limit = 2 * env.cx.config.streams_max + env.cx.config.channels_per_join();
         self.peers.of_mut(link).timelines.extend(known, limit);
         self.schedule_timelines(env, now, id);
     }
@@ -271,9 +245,11 @@ impl JoinBaseline {
             }
             Err(FollowError::Stale | FollowError::Unselected) => return TimelineOutcome::Ignored,
         };
-        let skips_history = may_skip && history > inbound.contiguous();
+        let skips_history = may_skip && history > inbound.processed();
         let skips_unselected = unselected > inbound.processed();
-        inbound.merge_timeline(now, received, may_skip || skips_unselected);
+        // This node forwards what it fetches of an ended stream, and must not pass that off as new.
+        let is_trusted = may_skip || skips_unselected || has_ended(env.cx, env.membership, stream);
+        inbound.merge_timeline(now, received, is_trusted);
         if !skips_history && !skips_unselected {
             return TimelineOutcome::Recorded;
         }

@@ -3,15 +3,15 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{Epoch, Features, NodeId};
+use peerchannel_wire::{Epoch, Features, NodeId, Sequence, StreamId};
 
 use super::{Broadcast, recovery_parts};
 use crate::broadcast::baseline::is_returning;
 use crate::broadcast::env::Env;
 use crate::broadcast::repair::send_ended_positions;
-use crate::context::Context;
+use crate::context::{Context, Moment};
 use crate::input::LinkId;
-use crate::links::NeighborStatus;
+use crate::links::{Links, Missed, NeighborStatus};
 use crate::membership::Membership;
 use crate::time::Time;
 
@@ -49,8 +49,20 @@ impl Broadcast {
         self.events.extend(event);
     }
 
-    pub(crate) fn send_missed_timelines(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
-        self.baseline.send_missed_timelines(env, &self.streams, now, id);
+    pub(crate) fn send_missed_timelines(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, missed: Missed) {
+        self.baseline.send_missed_timelines(env, &self.streams, now, id, missed);
+    }
+
+    pub(crate) fn neighbor_to_ask(&self, links: &Links, now: Time) -> Option<(LinkId, Moment)> {
+        self.baseline.neighbor_to_ask(links, now)
+    }
+
+    pub(crate) fn note_unverifiable(&mut self, origin: NodeId) {
+        self.streams.note_unverifiable(origin);
+    }
+
+    pub(crate) fn note_restored(&mut self, stream: &StreamId, last: Sequence, published: Moment) {
+        self.streams.note_restored(stream, last, published);
     }
 
     pub(crate) fn advertise_trees(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
@@ -153,6 +165,9 @@ impl Broadcast {
     /// Adds `lasted` to the recorded age of all messages, to account for a period in which this node's clock
     /// was stopped.
     pub(crate) fn age_timelines(&mut self, lasted: Duration) {
+        if lasted.is_zero() {
+            return;
+        }
         self.baseline.absence_mut().age_by(lasted);
         self.streams.age_by(lasted);
     }

@@ -106,7 +106,9 @@ impl Broadcast {
         for link in env.links.flooding() {
             if forwards {
                 self.tree.advertise_trees(env, now, link.id);
-                self.baseline.send_missed_timelines(env, &self.streams, now, link.id);
+                if let Some(missed) = link.status.missed() {
+                    self.baseline.send_missed_timelines(env, &self.streams, now, link.id, missed);
+                }
             } else {
                 self.baseline.offer_unselected(env, &self.streams, now, link);
             }

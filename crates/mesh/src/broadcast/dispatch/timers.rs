@@ -70,8 +70,7 @@ impl Broadcast {
         self.tree.expire_unwanted(&self.streams);
         self.tree.expire_trees(now);
         self.downloads.expire(&self.streams, now);
-        let newest = self.streams.expire(env, now);
-        self.baseline.absence_mut().note_expired(newest);
+        self.streams.expire(env, now);
         // Messages of expired streams are retained as history while there is capacity.
         env.store.trim(env.cx.config.streams_max);
     }

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use peerchannel_wire::{Body, ControlFrame, DataFrame, Flood, Sequence, StreamRange};
+use peerchannel_wire::{Body, ControlFrame, DataFrame, Flood, Sequence, StreamId, StreamRange};
 
 use super::{LossRecovery, RecoveryParts};
 use crate::broadcast::env::Env;
@@ -161,14 +161,15 @@ impl LossRecovery {
             return rest(last);
         }
         *budget = budget.saturating_sub(1024);
-        let position = parts.streams.position_of(env.cx, stream);
+        let position = parts.streams.position_of(env.cx, stream).max(parts.streams.dormant_position(stream));
         if first > position {
             return None; // not received yet; the neighbor also asks other sources
         }
         let whole = env.store.find(stream, first).map(|retained| retained.batch.last());
         let fetchable =
             parts.streams.fetchable(stream).filter(|(_, through)| whole.is_none() && first <= *through);
-        if fetchable.is_some_and(|(after, _)| after < first) {
+        let is_relayed = whole.is_none() && relays_history(env, parts, now, to, stream, first);
+        if is_relayed || fetchable.is_some_and(|(after, _)| after < first) {
             self.fetch_skipped(env, parts, now, stream, first);
             return None;
         }
@@ -185,6 +186,28 @@ impl LossRecovery {
         env.cx.send_control(to, frame(vec![refused]));
         rest(end)
     }
+}
+
+/// Returns whether this node fetches a message from before its own join for the neighbor `to`, as a gateway must that
+/// has restarted. It asks only members that are older than itself, so no two nodes wait for each other.
+fn relays_history(
+    env: &Env<'_>,
+    parts: &mut RecoveryParts<'_>,
+    now: Time,
+    to: LinkId,
+    stream: &StreamId,
+    sequence: Sequence,
+) -> bool {
+    let joined = parts.baseline.absence().joined();
+    let is_older = |id| id != to && env.links.get(id).is_some_and(|link| link.status.joined_before(joined));
+    if !parts.streams.selection().has_all() {
+        return false;
+    }
+    let elders = env.links.flooding().filter(|link| is_older(link.id) && link.has_all_channels());
+    if let Some(oldest) = elders.min_by_key(|link| link.status.joined()) {
+        parts.streams.wake_history(now, stream, sequence, oldest.id);
+    }
+    parts.streams.can_fetch_history(stream, sequence, is_older)
 }
 
 /// Appends the range `by` to `range` if `by` starts directly after the end of `range`. Returns whether

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use peerchannel_wire::{Position, Sequence, StreamId};
 
+use super::dormant::{Cause, Dormant};
 use super::table::{Evidence, FollowError, StreamTable};
 use crate::context::{Context, Moment, Timeline};
 use crate::input::LinkId;
@@ -37,6 +38,8 @@ impl StreamTable {
     /// was stopped.
     pub(crate) fn age_by(&mut self, lasted: Duration) {
         self.table.iter_mut().for_each(|(_, inbound)| inbound.timeline.age_by(lasted));
+        self.dormant.age_by(lasted);
+        self.forgotten = self.forgotten.map(|at| at.minus(lasted));
         self.local.age_by(lasted);
         self.selection.age_by(lasted);
     }
@@ -47,11 +50,42 @@ impl StreamTable {
     pub(crate) fn timeline_of(&self, cx: &Context, stream: &StreamId) -> Option<(Sequence, &Timeline)> {
         let found = if cx.is_own(stream) {
             self.local.committed(&stream.channel)
+        } else if let Some(dormant) = self.dormant.get(stream) {
+            Some((dormant.position, &dormant.timeline))
         } else {
             let inbound = self.get(stream).filter(|inbound| inbound.proven || !inbound.presumed_old);
             inbound.map(|inbound| (inbound.processed(), &inbound.timeline))
         };
         found.filter(|(position, _)| *position > Sequence::ZERO)
+    }
+
+    /// Returns the position of a dormant stream, or zero for any other.
+    pub(crate) fn dormant_position(&self, stream: &StreamId) -> Sequence {
+        self.dormant.get(stream).map_or(Sequence::ZERO, |dormant| dormant.position)
+    }
+
+    /// Iterates over the dormant streams that may have messages from `moment` or later.
+    pub(crate) fn dormant_since(&self, moment: Moment) -> impl Iterator<Item = &StreamId> {
+        self.dormant.advanced_since(moment)
+    }
+
+    /// Records that this node has copied the messages up to `last` of a stream that it has never followed, so that it can
+    /// offer them to a returning neighbor. Only the publisher's clock dates them.
+    pub(crate) fn note_restored(&mut self, stream: &StreamId, last: Sequence, published: Moment) {
+        if self.get(stream).is_some() || self.is_dormant_through(stream, Sequence::ZERO) {
+            return;
+        }
+        // The source of a copy names the streams, and must not displace those that this node has followed.
+        if self.dormant.get(stream).is_none() && self.dormant.is_half_full() {
+            self.forgotten = self.forgotten.max(Some(published));
+            return;
+        }
+        let timeline = Timeline::default();
+        let new = Dormant { position: last, unfetched: Sequence::ZERO, timeline, cause: Cause::Restored };
+        let mut dormant = self.dormant.remove(stream).unwrap_or(new);
+        dormant.position = dormant.position.max(last);
+        dormant.timeline.record(published, last);
+        self.insert_dormant(stream, dormant);
     }
 
     /// Returns the last message of a stream that its timeline shows to be older than `moment`.
@@ -105,6 +139,7 @@ impl StreamTable {
         inbound.progress = now;
         inbound.repair = None;
         inbound.sources.note(from, position.contiguous);
+        inbound.unfetched = history;
         self.held_bytes -= inbound.skip_to(history);
         self.fingerprint = None;
     }

@@ -10,29 +10,21 @@ use crate::context::{Context, Moment, Timer};
 use crate::membership::{Membership, TOMBSTONE_LIFETIME};
 use crate::time::Time;
 
-/// Time for which this node retains a stream after its last message, if the publisher has left or rejoined.
-/// During this time, nodes that were partitioned can still fetch the stream's messages (`repair::catch_up`).
-///
-/// The value is a guess. The mesh heals within seconds after partitions of up to 30 minutes, and the value is
-/// twice the length of such a partition.
+/// Time for which a stream stays in the table after its last message, if the publisher has left or rejoined (a guess).
+/// It is dormant afterwards.
 pub(crate) const ENDED_STREAM_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// Time for which a stream is retained after its publisher's epoch has ended, if the stream table is more
 /// than half full.
 pub(crate) const ENDED_STREAM_LIFETIME_CROWDED: Duration = Duration::from_secs(120);
 
-/// Time for which this node retains a stream whose publisher has been declared failed. The value is a guess.
-/// It is meant to cover a machine that sleeps overnight, or a partition that lasts a day.
-///
-/// The publisher may only be unreachable, and may return and continue the stream. This node then needs its
-/// position in the stream. Without the position, it would have to either drop the publisher's next messages
-/// or risk delivering duplicates.
+/// Time for which a stream stays in the table if its publisher has been declared failed. The value is a guess, meant
+/// to cover a machine that sleeps overnight.
 const SILENT_STREAM_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 impl StreamTable {
-    /// Removes the streams whose lifetime has passed. Returns the time of the newest message in the removed
-    /// streams, which this node can no longer serve.
-    pub(crate) fn expire(&mut self, env: &mut Env<'_>, now: Time) -> Option<Moment> {
+    /// Makes the streams dormant whose lifetime has passed.
+    pub(crate) fn expire(&mut self, env: &mut Env<'_>, now: Time) {
         for (stream, inbound) in self.table.iter_mut() {
             if let Some(member) = env.membership.members().get(stream.origin) {
                 let over = is_over(member, stream);
@@ -56,10 +48,12 @@ impl StreamTable {
             })
             .map(|(stream, inbound)| (stream.clone(), inbound.over || stream.origin == env.cx.me.node))
             .collect();
-        let mut newest = None;
         for (stream, over) in ended {
             self.fingerprint = None;
-            newest = newest.max(self.get(&stream).and_then(|inbound| inbound.timeline.newest()));
+            if !is_verifiable(env.cx, env.membership, &stream) {
+                let newest = self.get(&stream).filter(|it| it.proven).and_then(|it| it.timeline.newest());
+                self.forgotten = self.forgotten.max(newest);
+            }
             if over {
                 self.retire(&stream);
             } else {
@@ -67,13 +61,33 @@ impl StreamTable {
             }
             env.cx.timers.cancel(&Timer::Repair(stream));
         }
+    }
 
-        newest
+    /// Returns whether this node knows a stream of `origin`.
+    pub(crate) fn has_origin(&self, origin: NodeId) -> bool {
+        self.of_origin(origin).next().is_some() || self.dormant.of_origin(origin).next().is_some()
+    }
+
+    /// Records that the dormant streams of `origin` can no longer be offered, because its record is gone.
+    pub(crate) fn note_unverifiable(&mut self, origin: NodeId) {
+        let newest = self.dormant.of_origin(origin).map(|(_, dormant)| dormant.newest()).max();
+        self.forgotten = self.forgotten.max(newest);
+    }
+
+    /// Returns the time of the newest message that this node can no longer offer to `peer`.
+    pub(crate) fn newest_forgotten(
+        &self,
+        cx: &Context,
+        membership: &Membership,
+        now: Time,
+        peer: NodeId,
+    ) -> Option<Moment> {
+        self.forgotten.max(self.newest_unverifiable(cx, membership, now, peer))
     }
 
     /// Returns the time of the newest message that `peer` can no longer get from this node, because the publisher's
     /// certificate is gone.
-    pub(crate) fn newest_unverifiable(
+    fn newest_unverifiable(
         &self,
         cx: &Context,
         membership: &Membership,
@@ -81,11 +95,14 @@ impl StreamTable {
         peer: NodeId,
     ) -> Option<Moment> {
         membership.certificates().own()?;
-        self.iter()
-            .filter(|(stream, inbound)| inbound.proven && stream.origin != peer)
-            .filter(|(stream, _)| !is_verifiable(cx, membership, stream))
+        let proven = self.iter().filter(|(_, inbound)| inbound.proven);
+        let dormant = membership.certificates().expelled().flat_map(|node| self.dormant.of_origin(node));
+        proven
+            .map(|(stream, inbound)| (stream, &inbound.timeline))
+            .chain(dormant.map(|(stream, dormant)| (stream, &dormant.timeline)))
+            .filter(|(stream, _)| stream.origin != peer && !is_verifiable(cx, membership, stream))
             .filter(|(stream, _)| !membership.certificates().may_return(now, stream.origin))
-            .filter_map(|(_, inbound)| inbound.timeline.newest())
+            .filter_map(|(_, timeline)| timeline.newest())
             .max()
     }
 
@@ -128,7 +145,7 @@ pub(crate) fn has_ended(cx: &Context, membership: &Membership, stream: &StreamId
 pub(crate) fn is_verifiable(cx: &Context, membership: &Membership, stream: &StreamId) -> bool {
     membership.certificates().own().is_none()
         || stream.origin == cx.me.node
-        || membership.members().get(stream.origin).is_some()
+        || membership.statement_of(stream.origin).is_some()
 }
 
 /// Returns whether a stream's publisher is known to be alive in the stream's epoch. Returns `false` for a

@@ -121,6 +121,8 @@ pub(crate) struct Inbound {
     /// Whether this node skipped messages as history without learning their age from a neighbor. If so, this
     /// node's timeline of the stream understates how old those messages are.
     pub(super) presumed_old: bool,
+    /// The last message that was skipped as history, and has not been fetched for a neighbor since.
+    pub(super) unfetched: Sequence,
     /// The last message that the application has consumed. Set only while the application lags behind the
     /// stream.
     pub(super) consumed: Option<Sequence>,
@@ -152,6 +154,7 @@ impl Inbound {
             timeline: Timeline::default(),
             dated_through: Sequence::ZERO,
             presumed_old: false,
+            unfetched: Sequence::ZERO,
             consumed: None,
         }
     }
@@ -206,12 +209,11 @@ impl Inbound {
     }
 
     /// Records that a neighbor sent its timeline of this stream. Merges that timeline into this node's own in
-    /// two cases. Either the caller allows skipping messages as history (`may_skip`), or this node has
-    /// earlier skipped messages without knowing their age.
-    pub(crate) fn merge_timeline(&mut self, now: Time, received: &StreamTimeline, may_skip: bool) {
+    /// two cases. Either it `is_trusted`, or this node has earlier skipped messages without knowing their age.
+    pub(crate) fn merge_timeline(&mut self, now: Time, received: &StreamTimeline, is_trusted: bool) {
         let contiguous = received.position.contiguous;
         self.dated_through = self.dated_through.max(contiguous);
-        if may_skip || self.presumed_old {
+        if is_trusted || self.presumed_old {
             self.presumed_old &= contiguous < self.processed();
             self.timeline.merge(now, &received.checkpoints);
         }

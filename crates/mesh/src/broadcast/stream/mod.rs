@@ -5,6 +5,7 @@
 
 mod dating;
 mod delivery;
+mod dormant;
 mod expiry;
 mod floor;
 mod flow;

@@ -6,7 +6,7 @@
 use peerchannel_wire::{ChannelName, HistoryPart, Position, Route, Sequence, StreamId, StreamRange};
 
 use super::inbound::Inbound;
-use super::table::StreamTable;
+use super::table::{Evidence, StreamTable};
 use crate::input::LinkId;
 use crate::store::Store;
 use crate::time::Time;
@@ -93,6 +93,28 @@ impl StreamTable {
         true
     }
 
+    /// Follows a dormant stream again if `sequence` was skipped as history, with the neighbor `elder` as its source.
+    pub(crate) fn wake_history(&mut self, now: Time, stream: &StreamId, sequence: Sequence, elder: LinkId) {
+        if self.dormant.get(stream).is_some_and(|dormant| sequence <= dormant.unfetched)
+            && let Ok(inbound) = self.follow(stream, Sequence::ZERO, Evidence::Advertised, now)
+        {
+            inbound.sources.note(elder, inbound.unfetched);
+        }
+    }
+
+    /// Returns whether this node has skipped a message as history, and a neighbor that `is_older` probably has it.
+    pub(crate) fn can_fetch_history(
+        &self,
+        stream: &StreamId,
+        sequence: Sequence,
+        is_older: impl Fn(LinkId) -> bool,
+    ) -> bool {
+        self.get(stream).is_some_and(|inbound| {
+            sequence <= inbound.unfetched
+                && inbound.sources.iter().any(|(link, through)| through >= sequence && is_older(link))
+        })
+    }
+
     /// Returns the ranges of a channel's messages that this node retains, for a history request.
     ///
     /// If `part` asks for the most recent messages, a range is omitted if this node skipped the messages that
@@ -174,7 +196,8 @@ impl Inbound {
     fn rewind_to(&mut self, position: Sequence) {
         let suppression = self.suppression.get_or_insert_default();
         suppression.done = suppression.done.max(self.contiguous);
-        suppression.skipped.1 = position.max(suppression.skipped.0);
+        suppression.skipped.1 = position.clamp(suppression.skipped.0, suppression.skipped.1);
+        self.unfetched = self.unfetched.min(position);
         self.contiguous = position;
         self.gapless_after = self.gapless_after.min(position);
     }

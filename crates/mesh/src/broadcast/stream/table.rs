@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use peerchannel_wire::{ChannelName, Epoch, NodeId, Sequence, StreamId};
 
+use super::dormant::{Cause, Dormant, DormantStreams};
 use super::floor::Floor;
 use super::inbound::Inbound;
 use super::local::LocalStreams;
@@ -21,10 +22,9 @@ use super::positions::CachedFingerprint;
 use super::reports::RecentReports;
 use super::selection::OwnSelection;
 use crate::config::Config;
-use crate::context::{Depth, Moment, StreamList, TokenBucket, check_bound, lower_bound};
+use crate::context::{Depth, Moment, StreamList, TokenBucket, check_bound};
 use crate::input::LinkId;
 use crate::links::Links;
-use crate::membership::TOMBSTONE_LIFETIME;
 use crate::time::Time;
 
 /// Number of streams that each search for an idle stream may examine before its rate limit applies (a guess).
@@ -81,15 +81,10 @@ pub(crate) struct StreamTable {
     /// epochs whose streams this node has expired. An unknown stream at or below this epoch may therefore
     /// have been delivered already.
     floor_lost: Option<Epoch>,
-    /// The dormant streams, which have been idle so long that only their position is stored. Each stream maps
-    /// to its key in `dormant_order` and its position.
-    ///
-    /// The position is retained because the publisher may still be alive, but missing from a sampled member
-    /// table.
-    dormant: BTreeMap<StreamId, (u64, Sequence)>,
-    // Invariant: the streams of `dormant` in eviction order, the longest idle first.
-    dormant_order: BTreeMap<u64, StreamId>,
-    /// For each origin, the highest epoch of a stream that was evicted from `dormant`. Further messages of
+    pub(super) dormant: DormantStreams,
+    /// The time of the newest message that this node can no longer offer to a returning neighbor.
+    pub(super) forgotten: Option<Moment>,
+    /// For each origin, the highest epoch of a silent stream that was evicted from `dormant`. Further messages of
     /// that epoch could be duplicates, so this node refuses them and reports a possible loss.
     evicted_epochs: BTreeMap<NodeId, Epoch>,
     /// The state for origins that have reached their channel limit, `per_origin_max`, keyed by origin and
@@ -125,8 +120,8 @@ impl StreamTable {
             reports: RecentReports::default(),
             floors: BTreeMap::new(),
             floor_lost: None,
-            dormant: BTreeMap::new(),
-            dormant_order: BTreeMap::new(),
+            dormant: DormantStreams::new(config.streams_max),
+            forgotten: None,
             evicted_epochs: BTreeMap::new(),
             held_bytes: 0,
             counted: BTreeMap::new(),
@@ -205,8 +200,8 @@ impl StreamTable {
         let followed =
             self.table.iter().filter(|(_, inbound)| inbound.proven || inbound.contiguous > Sequence::ZERO);
         let followed = followed.map(|(id, inbound)| (id, inbound.processed()));
-        let dormant = self.dormant.iter().map(|(id, (_, processed))| (id, *processed));
-        followed.chain(dormant)
+        let silent = self.dormant.iter().filter(|(_, dormant)| dormant.cause == Cause::Silent);
+        followed.chain(silent.map(|(id, dormant)| (id, dormant.position)))
     }
 
     /// Drops the state of a closed link from every stream.
@@ -228,8 +223,7 @@ impl StreamTable {
         let held: usize = self.table.iter().map(|(_, inbound)| inbound.held_bytes()).sum();
         debug_assert!(held == self.held_bytes, "{held} bytes are held back, not {}", self.held_bytes);
         debug_assert!(self.floors.len() <= self.streams_max, "{} floors", self.floors.len());
-        debug_assert!(self.dormant.len() <= self.streams_max, "{} dormant", self.dormant.len());
-        debug_assert!(self.dormant.len() == self.dormant_order.len(), "{} turns", self.dormant_order.len());
+        self.dormant.check();
         debug_assert!(self.evicted_epochs.len() <= self.streams_max, "{} crowded", self.evicted_epochs.len());
     }
 
@@ -249,12 +243,13 @@ impl StreamTable {
             Ok(place) => place,
             Err(_) => {
                 self.reserve_slot(id, evidence, now)?;
-                let (order, processed) = self.dormant.remove(id).unwrap_or_default();
-                self.dormant_order.remove(&order);
-                let mut inbound = Inbound::new(baseline.max(processed), now);
-                inbound.seen = processed;
-                // A stream becomes dormant after at least this much silence.
-                inbound.timeline.record(Moment::at(now).minus(TOMBSTONE_LIFETIME), processed);
+                let mut inbound = Inbound::new(baseline, now);
+                if let Some(dormant) = self.dormant.remove(id).filter(|it| it.cause != Cause::Restored) {
+                    inbound.skip_to(dormant.position);
+                    inbound.seen = dormant.position;
+                    inbound.unfetched = dormant.unfetched;
+                    inbound.timeline = dormant.timeline;
+                }
                 self.all_proven = 0..0;
                 self.table.insert(id.clone(), inbound)
             }
@@ -264,7 +259,9 @@ impl StreamTable {
 
     /// Checks that a new stream is allowed, and evicts another one for it if necessary.
     fn reserve_slot(&mut self, id: &StreamId, evidence: Evidence, now: Time) -> Result<(), FollowError> {
-        if self.floors.get(&id.origin).is_some_and(|floor| floor.bars(id.epoch)) {
+        // A neighbor may have the end of a dormant stream, whose position rules out duplicates.
+        let resumes = evidence == Evidence::Advertised && self.is_dormant_through(id, Sequence::ZERO);
+        if !resumes && self.is_retired(id.origin, id.epoch) {
             return Err(FollowError::Stale);
         }
         if self.evicted_epochs.get(&id.origin).is_some_and(|last| id.epoch <= *last) {
@@ -346,33 +343,39 @@ impl StreamTable {
 
     /// Drops all state of an idle stream except its position, from which it resumes if more messages arrive.
     pub(super) fn make_dormant(&mut self, id: &StreamId) {
-        let Some(inbound) = self.remove(id) else { return };
-        if inbound.processed() == Sequence::ZERO {
+        if let Some(inbound) = self.remove(id) {
+            self.keep_position(id, inbound, Cause::Silent);
+        }
+    }
+
+    fn keep_position(&mut self, id: &StreamId, inbound: Inbound, cause: Cause) {
+        let position = inbound.processed();
+        if position == Sequence::ZERO {
             return; // the stream was only advertised
         }
-        if self.dormant.len() >= self.streams_max
-            && let Some((_, longest)) = self.dormant_order.pop_first()
-        {
-            self.dormant.remove(&longest);
-            _ = raise_epoch(&mut self.evicted_epochs, &longest, self.streams_max);
-        }
-        let order = self.dormant_order.last_key_value().map_or(1, |(last, _)| last + 1);
-        self.dormant_order.insert(order, id.clone());
-        self.dormant.insert(id.clone(), (order, inbound.processed()));
+        let mut timeline = inbound.timeline;
+        timeline.record(Moment::at(inbound.progress), position);
+        self.insert_dormant(id, Dormant { position, unfetched: inbound.unfetched, timeline, cause });
     }
 
-    /// Returns whether a stream is dormant (so idle that only its position is stored), with a position of at
-    /// least `through`.
+    pub(super) fn insert_dormant(&mut self, id: &StreamId, dormant: Dormant) {
+        let Some((oldest, evicted)) = self.dormant.insert(id, dormant) else { return };
+        self.forgotten = self.forgotten.max(Some(evicted.newest()));
+        if evicted.cause == Cause::Silent {
+            _ = raise_epoch(&mut self.evicted_epochs, &oldest, self.streams_max);
+        }
+    }
+
+    /// Returns whether this node has followed a dormant stream to a position of at least `through`.
     pub(crate) fn is_dormant_through(&self, id: &StreamId, through: Sequence) -> bool {
-        self.dormant.get(id).is_some_and(|(_, processed)| *processed >= through)
+        self.dormant.get(id).is_some_and(|it| it.cause != Cause::Restored && it.position >= through)
     }
 
-    /// Removes a stream permanently. From then on, this node follows no new stream of the same origin in the
-    /// same or an earlier epoch.
+    /// Makes a stream dormant whose publisher has ended its epoch. From then on, this node follows no new stream of the
+    /// same origin in the same or an earlier epoch.
     pub(super) fn retire(&mut self, id: &StreamId) {
-        if self.remove(id).is_none() {
-            return;
-        }
+        let Some(inbound) = self.remove(id) else { return };
+        self.keep_position(id, inbound, Cause::Ended);
         self.floors.entry(id.origin).or_default().retire(id.epoch);
         if self.floors.len() > self.streams_max
             && let Some((epoch, oldest)) =
@@ -403,8 +406,7 @@ impl StreamTable {
     pub(crate) fn highest_epoch(&self, origin: NodeId, counts: impl Fn(Time) -> bool) -> Option<Epoch> {
         let followed =
             self.table.of_origin(origin).filter(|(_, inbound)| inbound.proven && counts(inbound.progress));
-        let dormant = lower_bound(origin).into_iter().flat_map(|from| self.dormant.range(from..));
-        let dormant = dormant.map(|(id, _)| id).take_while(|id| id.origin == origin);
+        let dormant = self.dormant.of_origin(origin).map(|(id, _)| id);
         let streams = followed.map(|(id, _)| id).chain(dormant).map(|id| id.epoch).max();
         streams
             .max(self.floors.get(&origin).and_then(Floor::highest))
@@ -415,7 +417,9 @@ impl StreamTable {
     /// This node records the epochs of expired streams per origin in `floors`, but evicts entries when that
     /// map is full.
     pub(super) fn is_below_lost_floor(&self, id: &StreamId) -> bool {
-        self.floor_lost.is_some_and(|lost| id.epoch <= lost) && self.table.get(id).is_none()
+        self.floor_lost.is_some_and(|lost| id.epoch <= lost)
+            && self.table.get(id).is_none()
+            && !self.is_dormant_through(id, Sequence::ZERO)
     }
 }
 

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_wire::{
-    ArchiveScope, Batch, Body, ChannelName, Channels, LoggedBatch, Member, MemberStatus, NodeId, Position,
-    Route, Sequence, StreamId,
+    ArchiveScope, Batch, Body, ChannelName, Channels, LoggedBatch, Member, MemberRecord, MemberStatus,
+    NodeId, Position, Route, Sequence, StreamId,
 };
 
+use crate::broadcast::is_verifiable;
 use crate::context::Moment;
 use crate::node::Node;
 use crate::policy::{FilterView, Origination, Verdict};
+use crate::publish::publish_env;
 use crate::store::{Retained, Retention, VerifyFn};
 use crate::time::Time;
 
@@ -38,6 +40,31 @@ impl Node {
     /// filters to it.
     pub fn retain(&mut self, logged: &LoggedBatch) {
         self.store.keep(&logged.stream, replayed(logged));
+    }
+
+    /// Like [`retain`](Self::retain), for a batch from before this node's join. This node then also offers it to a
+    /// neighbor that returns from an absence, together with the verified record of its `publisher`.
+    pub fn restore(&mut self, now: Time, logged: &LoggedBatch, publisher: Option<&MemberRecord>) {
+        self.retain(logged);
+        let published = self.cx.moment_of(now, logged.batch.published_ms());
+        self.broadcast.note_restored(&logged.stream, logged.batch.last(), published);
+        if is_verifiable(&self.cx, &self.membership, &logged.stream) {
+            return;
+        }
+        if let Some(record) = publisher {
+            // Unlike a report that it has left, this one cannot override a publisher that is still running.
+            self.membership.keep_former(Member { status: MemberStatus::Failed, record: record.clone() });
+        } else {
+            self.broadcast.note_unverifiable(logged.stream.origin);
+        }
+    }
+
+    /// Returns the last message of a stream that live delivery will not bring, because it precedes this node's join.
+    /// Returns `None` if this node does not follow the stream.
+    #[must_use]
+    pub fn history_end(&self, stream: &StreamId) -> Option<Sequence> {
+        let follows = self.broadcast.streams().follows(&self.cx, stream);
+        follows.then(|| self.last_before_join(stream))
     }
 
     /// Retains only the keyed values of a replayed batch, as the latest values of their keys. To retain the
@@ -67,7 +94,37 @@ impl Node {
     /// Returns the verified batches that entered retention since the last call. An archive must call this
     /// whenever it polls outputs.
     pub fn take_retained(&mut self) -> Vec<LoggedBatch> {
-        self.store.take_journal()
+        let retained = self.store.take_journal();
+        for logged in &retained {
+            self.publish.unsynced_mut().add(&logged.stream, logged.batch.first());
+        }
+        retained
+    }
+
+    /// Makes this archive confirm a message in `channels` only once it is on disk, while no other neighbor is a
+    /// custodian. The driver must then call [`note_synced`](Self::note_synced) after each sync.
+    pub fn confirm_when_synced(&mut self, channels: Vec<Channels>) {
+        self.publish.unsynced_mut().set_channels(channels);
+    }
+
+    /// Records that all batches from [`take_retained`](Self::take_retained) are on disk, except in the streams for which
+    /// `unsynced` returns a position. That is the message before the first one that is not.
+    pub fn note_synced(&mut self, now: Time, unsynced: impl Fn(&StreamId) -> Option<Sequence>) {
+        self.publish.on_synced(&mut publish_env!(self), unsynced);
+        self.dispatch(now);
+    }
+
+    /// Returns whether a neighbor has begun to wait for a sync since the last call.
+    pub fn take_sync_request(&mut self) -> bool {
+        self.publish.unsynced_mut().take_awaited()
+    }
+
+    /// Returns whether a resolver query, a dial or a handshake is under way.
+    #[must_use]
+    pub fn is_searching(&self) -> bool {
+        self.overlay.awaits_resolvers()
+            || !self.cx.dials.is_empty()
+            || self.links.iter().any(|link| link.counts() && !link.is_up())
     }
 
     /// Lets this node deliver a batch that arrives directly from its publisher without an

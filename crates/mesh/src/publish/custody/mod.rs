@@ -18,6 +18,7 @@ pub(super) mod backfill;
 pub(super) mod role;
 pub(super) mod search;
 pub(super) mod transfer;
+pub(super) mod unsynced;
 
 use std::collections::BTreeMap;
 
@@ -26,6 +27,7 @@ use peerchannel_wire::{Position, Sequence, StreamId};
 use self::backfill::Backfills;
 use self::role::RoleState;
 use self::search::{ReplyRoutes, Retry};
+use self::unsynced::Unsynced;
 
 /// This node's custody state.
 #[derive(Debug, Default)]
@@ -38,6 +40,7 @@ pub(crate) struct Custody {
     retry: Option<Retry>,
     routes: ReplyRoutes,
     backfills: Backfills,
+    unsynced: Unsynced,
 }
 
 impl Custody {
@@ -48,6 +51,7 @@ impl Custody {
     /// Drops custody of each stream for which `followed` returns `false`.
     fn retain(&mut self, followed: impl Fn(&StreamId) -> bool) {
         self.held.retain(|stream, _| followed(stream));
+        self.unsynced.retain(&followed);
         self.backfills.retain(followed);
     }
 

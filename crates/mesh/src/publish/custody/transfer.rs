@@ -1,7 +1,7 @@
 //! The custody protocol, by which a node announces its role, asks for a custodian to take over messages, and
 //! answers such requests from other nodes.
 
-use peerchannel_wire::limits::EXTENSION_STREAMS_MAX;
+use peerchannel_wire::limits::{EXTENSION_STREAMS_MAX, POSITIONS_MAX};
 use peerchannel_wire::{
     ChannelName, ControlFrame, CustodyRequest, Extension, Features, HistoryPull, Position, Sequence,
     StreamId, StreamRange,
@@ -10,8 +10,9 @@ use peerchannel_wire::{
 use super::backfill::{BACKFILL_NONCE, Backfills};
 use super::role::Role;
 use super::search::{Requester, Retry};
+use super::unsynced::Unsynced;
 use crate::broadcast::{COMPARED_AFTER_END, broadcast_env};
-use crate::context::{Context, Leaving, Paced, Timer};
+use crate::context::{Context, Leaving, Moment, Paced, Timer};
 use crate::input::LinkId;
 use crate::links::{Link, SEPARATIONS_KEPT};
 use crate::output::Event;
@@ -102,14 +103,14 @@ impl Publisher {
 
     pub(crate) fn send_status(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let Some(link) = env.links.get(id) else { return };
-        let unverifiable =
-            env.broadcast.streams().newest_unverifiable(env.cx, env.membership, now, link.peer);
+        let own = env.broadcast.streams().newest_forgotten(env.cx, env.membership, now, link.peer);
         // A member that stands in has not seen the streams that its other neighbors have expired.
         let stands_in = env.cx.config.selective && env.broadcast.streams().selection().has_all();
         let others =
             env.links.flooding().filter(|other| other.id != id).filter_map(|other| other.status.forgotten());
         let forgotten = if stands_in { others.max() } else { None };
-        let mut status = env.broadcast.absence().status(now, unverifiable.max(forgotten));
+        let mut status = env.broadcast.absence().status(now, own.max(forgotten));
+        status.missed_age = link.status.claimed().map(|since| Moment::at(now).since(since));
         status.custodian = self.custody.is_custodian();
         status.leaving = env.cx.leaving != Leaving::No;
         env.links.send_extension(env.cx, id, &Extension::Status(status));
@@ -131,13 +132,70 @@ impl Publisher {
         &mut self,
         env: &Env<'_>,
         to: LinkId,
-        positions: Vec<Position>,
+        mut positions: Vec<Position>,
     ) -> ControlFrame {
+        for position in &mut positions {
+            position.contiguous = self.confirmable(env, to, &position.stream, position.contiguous);
+        }
         // A publisher without `Features::CUSTODY` treats every acknowledgement as a commit.
         if self.custody.is_custodian() || !env.links.supports(to, Features::CUSTODY) {
             positions.iter().for_each(|position| self.custody.take(position));
         }
         ControlFrame::Ack(positions)
+    }
+
+    /// Returns how many of a stream's messages up to `through` this node may confirm to the neighbor `to`. An archive
+    /// confirms what it has only in memory if another neighbor has been a custodian since it was published.
+    fn confirmable(&mut self, env: &Env<'_>, to: LinkId, stream: &StreamId, through: Sequence) -> Sequence {
+        let unsynced = &mut self.custody.unsynced;
+        if !unsynced.is_archived(stream) {
+            return through;
+        }
+        let others = env.links.flooding().filter(|link| link.id != to && link.peer != stream.origin);
+        let joined = others.filter_map(|link| link.status.keeps_messages_since()).min();
+        let last_skipped = joined.map(|joined| env.broadcast.streams().last_before(stream, joined));
+        if last_skipped == Some(Sequence::ZERO) {
+            return through;
+        }
+        let synced = unsynced.position(stream).into_iter().chain(env.store.journal_position(stream)).min();
+        let lacks_copy = |synced: &Sequence| *synced < last_skipped.map_or(through, |last| last.min(through));
+        let Some(synced) = synced.filter(lacks_copy) else { return through };
+        unsynced.note_awaited();
+        synced
+    }
+
+    /// Implements `Node::note_synced`.
+    pub(crate) fn on_synced(&mut self, env: &mut Env<'_>, unsynced: impl Fn(&StreamId) -> Option<Sequence>) {
+        let advanced = self.custody.unsynced.update(unsynced);
+        self.ack_withheld(env, &advanced);
+    }
+
+    /// Acknowledges the messages that wait for the disk again, because a neighbor may have become a custodian.
+    pub(crate) fn ack_unsynced(&mut self, env: &mut Env<'_>) {
+        let streams: Vec<_> = self.custody.unsynced.streams().cloned().collect();
+        self.ack_withheld(env, &streams);
+    }
+
+    fn ack_withheld(&mut self, env: &mut Env<'_>, streams: &[StreamId]) {
+        for link in env.links.flooding() {
+            let is_of_link =
+                |stream: &&StreamId| link.peer == stream.origin && link.epoch == Some(stream.epoch);
+            let mut positions = Vec::new();
+            for stream in streams.iter().filter(is_of_link) {
+                let contiguous = env.broadcast.streams().position_of(env.cx, stream);
+                if self.custody.held.get(stream).is_none_or(|acked| *acked < contiguous) {
+                    positions.push(Position { stream: stream.clone(), contiguous });
+                }
+            }
+            for chunk in positions.chunks(POSITIONS_MAX) {
+                let frame = self.acknowledge(env, link.id, chunk.to_vec());
+                env.cx.send_control(link.id, frame);
+            }
+        }
+    }
+
+    pub(crate) const fn unsynced_mut(&mut self) -> &mut Unsynced {
+        &mut self.custody.unsynced
     }
 
     /// Returns the retained messages that this leaving node must still hand off to another custodian.
@@ -245,6 +303,7 @@ impl Publisher {
                 } else {
                     self.received(env, range)
                 };
+                let through = self.confirmable(env, from, range.stream(), through);
                 positions.extend(
                     (through >= range.first())
                         .then(|| Position { stream: range.stream().clone(), contiguous: through }),

@@ -77,7 +77,7 @@ fn loss_is_reported_if_the_only_source_of_messages_crashes() {
 }
 
 #[test]
-fn resumed_node_reports_a_long_absence_only_if_messages_that_it_missed_have_expired() {
+fn resumed_node_gets_the_messages_of_a_publisher_that_left_over_an_hour_ago() {
     for during in [false, true] {
         let mut world = mesh(3, &Config::default());
         world.publish(2, "before");
@@ -91,7 +91,39 @@ fn resumed_node_reports_a_long_absence_only_if_messages_that_it_missed_have_expi
         world.run_for(4000 * SECOND);
         world.with(0, Node::resume);
         world.run_for(40 * SECOND);
-        assert_eq!(reports(&world, 0), vec![IncompleteReason::LongAbsence; usize::from(during)]);
+        assert_eq!(world.members[0].delivered.len(), 1 + usize::from(during));
+        assert_eq!([reports(&world, 0), reports(&world, 1)], [[], []]);
+    }
+}
+
+#[test]
+fn resumed_node_reports_a_long_absence_only_if_streams_that_it_missed_are_forgotten() {
+    for during in [false, true] {
+        let mut config = Config::default();
+        (config.channels_per_origin_max, config.streams_max) = (8, 16);
+        let mut world = mesh(2, &config);
+        if during {
+            world.with(0, Node::suspend);
+        }
+        // Each publisher's streams become dormant, and evict those of an earlier one.
+        for index in 2..8 {
+            world.add(&config, vec![1]);
+            world.start(index);
+            world.run_for(3 * SECOND);
+            for name in ["1", "2", "3", "4", "5", "6", "7"] {
+                world.with(index, |node, now| _ = node.publish(now, &channel(name), "x".into()).unwrap());
+            }
+            world.run_for(SECOND);
+            world.with(index, Node::leave);
+            world.run_for(4000 * SECOND);
+        }
+        if !during {
+            world.with(0, Node::suspend);
+            world.run_for(100 * SECOND);
+        }
+        world.with(0, Node::resume);
+        world.run_for(40 * SECOND);
+        assert_eq!(reports(&world, 0).contains(&IncompleteReason::LongAbsence), during);
         assert_eq!(reports(&world, 1), []);
     }
 }
