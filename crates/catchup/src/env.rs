@@ -32,6 +32,11 @@ pub trait Env {
     /// Returns whether this member has the right to read a channel.
     fn may_read(&self, channel: &ChannelName) -> bool;
 
+    /// Returns a hash that changes with the results of [`may_read`](Self::may_read).
+    fn read_rights(&self) -> u64 {
+        0
+    }
+
     /// Returns whether the history should read the messages that a channel has by now. If not, it skips them, and the
     /// cursor counts them as read. Live delivery is not affected.
     fn wants_history(&self, _channel: &ChannelName) -> bool {

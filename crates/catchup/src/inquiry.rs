@@ -177,6 +177,7 @@ impl Inquiry {
             }
             Ok(ReplayReply::Listed(_) | ReplayReply::Scanned(_)) => {}
             Ok(ReplayReply::Copied(watermark)) => self.survey.note_copied(source, watermark),
+            Ok(ReplayReply::Evicted(published_ms)) => self.survey.note_evicted(published_ms),
             Ok(ReplayReply::ScanEnd(page)) => self.survey.note_page(source, page),
             Ok(ReplayReply::End(_)) if self.ask_next(now, source, outputs) => return,
             last => {

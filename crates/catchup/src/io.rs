@@ -113,6 +113,8 @@ pub enum Output {
     GoLive(Option<Checkpoint>),
     /// Record whether an archive has supplied everything that the subscription had missed.
     Recovered(bool),
+    /// Record whether messages of the requested history may have been evicted. This precedes [`Start`](Self::Start).
+    Evicted(bool),
 }
 
 /// Something to deliver.

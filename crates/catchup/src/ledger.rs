@@ -73,11 +73,15 @@ pub(crate) struct Ledger {
     streams: BTreeMap<StreamId, Ends>,
     horizon_ms: u64,
     history_ms: u64,
+    /// See [`Coverage::skipped_under`].
+    skipped_under: Option<u64>,
     /// Whether an archive has too many streams to list them all.
     ///
     /// If so, the ledger drops positions from the cursor as early as possible. After a restart, the archive
     /// would not list those streams again, so their positions could never be dropped.
     is_crowded: bool,
+    /// Whether an archive has rejected a watermark, as one does that was restored from a backup.
+    has_rejected_mark: bool,
     /// The earliest clock reading among the archives that answered the last query, in ms since 1970.
     now_ms: u64,
 }
@@ -123,6 +127,15 @@ pub(crate) enum Outlook {
     Expected,
 }
 
+/// What a change of this member's rights means for the messages that its watermarks have passed unread.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RightsReview {
+    /// There are none, or the next scan lists them again.
+    Complete,
+    /// They cannot be told from the messages whose positions the cursor has dropped.
+    MayHaveSkipped,
+}
+
 impl Ledger {
     pub(crate) fn new(coverage: &Coverage) -> Self {
         Self {
@@ -130,6 +143,7 @@ impl Ledger {
             scanned: coverage.archives.iter().map(|(watermark, _)| (watermark.store, *watermark)).collect(),
             horizon_ms: coverage.horizon_ms,
             history_ms: coverage.history_ms,
+            skipped_under: coverage.skipped_under,
             ..Self::default()
         }
     }
@@ -142,6 +156,7 @@ impl Ledger {
             let store = page.watermark.store;
             if !page.is_resumed && self.scanned.remove(&store).is_some() {
                 self.lose(store);
+                self.has_rejected_mark = true;
             }
             self.answering.insert(store, survey.kept_by(store).unwrap_or_default().to_vec());
             self.is_crowded |= !page.is_exhaustive && !self.known.contains(&store);
@@ -165,6 +180,34 @@ impl Ledger {
         let Some(outlook) = missing.map(outlook).max() else { return Doubt::default() };
         let blind = self.saved.iter().filter(|(store, _)| self.answering.contains_key(store));
         Doubt { until_ms: blind.map(|(_, (_, blind_ms))| *blind_ms).fold(self.horizon_ms, u64::min), outlook }
+    }
+
+    /// Records that the next watermarks pass messages that a member with `rights` may not read.
+    pub(crate) fn note_unreadable(&mut self, rights: u64) {
+        self.skipped_under.get_or_insert(rights);
+    }
+
+    /// Discards the watermarks if they have passed messages that the current `rights` may allow.
+    pub(crate) fn review_rights(&mut self, rights: u64) -> RightsReview {
+        if self.skipped_under.take_if(|earlier| *earlier != rights).is_none() {
+            return RightsReview::Complete;
+        }
+        if self.horizon_ms > 0 {
+            return RightsReview::MayHaveSkipped;
+        }
+        *self = Self { history_ms: self.history_ms, ..Self::default() };
+        RightsReview::Complete
+    }
+
+    /// Returns whether archives have answered, and the cursor has a watermark of none of them, but of others.
+    pub(crate) fn has_only_new_archives(&self) -> bool {
+        let knows_any = self.scanned.keys().any(|store| self.answering.contains_key(store));
+        !self.scanned.is_empty() && !self.answering.is_empty() && !knows_any
+    }
+
+    /// Returns whether an archive has rejected its watermark, and none that answers has accepted one.
+    pub(crate) fn is_rolled_back(&self) -> bool {
+        self.has_rejected_mark && !self.scanned.keys().any(|store| self.answering.contains_key(store))
     }
 
     /// Returns the time up to which a store cannot determine which messages the subscription has read.
@@ -339,6 +382,7 @@ impl Ledger {
         coverage.archives = self.saved.values().copied().collect();
         coverage.horizon_ms = self.horizon_ms;
         coverage.history_ms = self.history_ms;
+        coverage.skipped_under = self.skipped_under;
         coverage
     }
 

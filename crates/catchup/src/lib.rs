@@ -53,6 +53,7 @@ mod survey;
 
 // What to read.
 mod draft;
+mod eviction;
 mod ledger;
 mod part;
 mod placement;

@@ -16,7 +16,7 @@ use crate::awaited::Awaited;
 use crate::checkpoint::{Checkpoint, Purge};
 use crate::draft::{CursorAdditions, Draft, Live};
 use crate::env::{Cut, Standing};
-use crate::ledger::{Advance, Ledger, NAMED_MAX};
+use crate::ledger::{Advance, Ledger, NAMED_MAX, RightsReview};
 use crate::part::Part;
 use crate::placement::{self, Resumption, begin, choose_leader, has_scans, live_after};
 use crate::plain::Plain;
@@ -593,6 +593,31 @@ impl Planner {
             checkpoint.coverage = Some((self.ledger.coverage(), self.positions.cursor().since_ms));
         }
         checkpoint
+    }
+
+    /// Records that a survey has listed messages that a member with `rights` may not read.
+    pub(crate) fn note_unreadable(&mut self, rights: u64) {
+        if self.has_cursor() {
+            self.ledger.note_unreadable(rights);
+        }
+    }
+
+    pub(crate) fn review_rights(&mut self, rights: u64) -> RightsReview {
+        self.ledger.review_rights(rights)
+    }
+
+    /// Returns whether unread messages may be lost with the archives that the cursor has read from. That is so if they
+    /// were restored from a backup, or if those in their place have nothing that it has read, and so have not copied them.
+    pub(crate) fn has_lost_archives(&self, survey: &Survey) -> bool {
+        let is_read_and_archived = |(stream, offers): (&StreamId, &Vec<Offer>)| {
+            self.position(stream) > Some(Sequence::ZERO)
+                && offers.iter().any(|offer| survey.is_archive(offer.source))
+        };
+        let is_copied = survey.copies().any(|(_, copied)| self.ledger.scanned().contains_key(&copied.store))
+            || survey.streams.iter().any(is_read_and_archived);
+        let is_wiped = self.ledger.has_only_new_archives() && !survey.lacks_archive() && !is_copied;
+        // A cursor that has dropped positions has doubts instead.
+        self.horizon_ms() == 0 && !survey.has_silent_archive() && (is_wiped || self.ledger.is_rolled_back())
     }
 
     /// Returns the archives that must answer before a missing message is reported as a gap.

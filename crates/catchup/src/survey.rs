@@ -37,6 +37,8 @@ pub struct Survey {
     /// How far each source has copied other archives, keyed by source index. Each watermark is a position in
     /// the store of one of those archives.
     copied: BTreeMap<usize, Vec<Watermark>>,
+    /// The publish time of the newest message that any source has evicted from memory.
+    evicted_ms: Option<u64>,
     ranges: usize,
     /// The indices in `sources` of the custodians that are asked for the messages in their memory.
     custodians: Vec<usize>,
@@ -100,6 +102,15 @@ impl Survey {
         if copied.len() < ARCHIVES_MAX {
             copied.push(watermark);
         }
+    }
+
+    pub(crate) fn note_evicted(&mut self, published_ms: u64) {
+        self.evicted_ms = self.evicted_ms.max(Some(published_ms));
+    }
+
+    /// Returns the publish time of the newest message that was evicted from memory, unless an archive makes up for that.
+    pub(crate) fn evicted_ms(&self) -> Option<u64> {
+        self.evicted_ms.filter(|_| !self.is_archived())
     }
 
     pub(crate) fn note_end(&mut self, source: usize, mut end: ReplayEnd) {

@@ -2,10 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use peerchannel_mesh::IncompleteReason;
+
 use crate::context::{Context, Stage};
 use crate::env::Cut;
+use crate::eviction;
 use crate::inquiry::Inquiry;
-use crate::io::{Input, Wait};
+use crate::io::{Input, Output, Wait};
+use crate::ledger::RightsReview;
 use crate::question::Recall;
 use crate::survey::Survey;
 
@@ -29,10 +33,22 @@ impl Surveying {
             let inquiry =
                 self.inquiry.get_or_insert_with(|| Box::new(inquire(cx, &self.recall, &self.known)));
             let mut survey = inquiry.handle(cx.now, input, Some(cx.planner), cx.outputs)?;
+            let listed = survey.streams.len();
             survey.streams.retain(|stream, _| cx.env.may_read(&stream.channel));
+            if survey.streams.len() < listed {
+                cx.planner.note_unreadable(cx.env.read_rights());
+            }
             cx.planner.review(&survey, cx.env.wall_ms());
             if cx.planner.window() == inquiry.question().query.window {
                 cx.outputs.end_turn();
+                // A reader of values needs no earlier message, and has its own check for outdated ones.
+                let needs_all = *cx.stage == Stage::Unstarted && !cx.latest.is_resumed();
+                if needs_all && cx.planner.has_lost_archives(&survey) {
+                    cx.outputs.report(IncompleteReason::ArchiveReplaced);
+                }
+                if cx.planner.is_open() {
+                    cx.outputs.push(Output::Evicted(eviction::reaches_into(cx.planner.window(), &survey)));
+                }
                 cx.latest.note_survey(&survey, *cx.stage != Stage::Unstarted);
                 return Some(survey);
             }
@@ -44,6 +60,9 @@ impl Surveying {
 }
 
 fn inquire(cx: &mut Context<'_>, recall: &Recall, known: &Cut) -> Inquiry {
+    if cx.planner.review_rights(cx.env.read_rights()) == RightsReview::MayHaveSkipped {
+        cx.outputs.report(IncompleteReason::RightsChanged);
+    }
     let age_ms = cx.age_ms();
     cx.planner.redate(cx.env.wall_ms(), age_ms);
     let mut question = cx.planner.question(&cx.options.channels, recall.clone(), age_ms);

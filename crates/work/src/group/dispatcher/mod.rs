@@ -257,8 +257,9 @@ impl Dispatcher {
         let has_read_all = self.reader.is_live() && (self.returns.is_read() || self.returns.has_failed());
         let is_idle = self.has_started && self.dead_letters.is_empty() && self.schedule.is_idle();
         if is_idle && (has_read_all || is_congested) {
-            let is_complete = !is_congested && !self.reader.is_incomplete() && self.returns.is_read();
+            let is_complete = !is_congested && !self.reader.is_incomplete() && self.returns.is_complete();
             let is_news = self.links.announce_caught_up(is_complete);
+            self.returns.note_caught_up();
             if is_news && self.worker.stops_when_caught_up() && !self.needs_archive() {
                 self.warnings.warn("no archive of the channel was found, so stored messages may be unread");
             }

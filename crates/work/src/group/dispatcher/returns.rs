@@ -32,6 +32,8 @@ pub(super) struct Returns {
     /// The letters of those lists that no scan has found.
     unread: BTreeSet<Position>,
     scan: Scan,
+    /// Whether this worker was not allowed to read letters, and the workers have yet to learn of that.
+    was_refused: bool,
     closing: JoinSet<()>,
 }
 
@@ -66,6 +68,7 @@ impl Returns {
             lists: BTreeMap::new(),
             unread: BTreeSet::new(),
             scan: Scan::Done,
+            was_refused: false,
             closing: JoinSet::new(),
         }
     }
@@ -106,9 +109,14 @@ impl Returns {
                 .subscribe()
                 .wait_for_keys()
                 .history_with_echo(History::Last(u32::MAX));
-            // If this worker may not read them, they count as dead letters again.
-            self.scan = Scan::Done;
-            self.scan = Scan::Reading(Box::new(history.await.map_err(|error| error.to_string())?));
+            match history.await {
+                Ok(history) => self.scan = Scan::Reading(Box::new(history)),
+                Err(error) => {
+                    self.scan = Scan::Done;
+                    self.was_refused = true;
+                    return Err(format!("{error}; they are dead letters again, so retry them once it may"));
+                }
+            }
         }
         Ok(())
     }
@@ -169,6 +177,15 @@ impl Returns {
     /// Returns whether the schedule has got every job.
     pub(super) const fn is_read(&self) -> bool {
         matches!(self.scan, Scan::Done)
+    }
+
+    /// Returns whether every letter that was sent back since the group last caught up has been read.
+    pub(super) const fn is_complete(&self) -> bool {
+        self.is_read() && !self.was_refused
+    }
+
+    pub(super) const fn note_caught_up(&mut self) {
+        self.was_refused = false;
     }
 
     pub(super) const fn has_failed(&self) -> bool {
