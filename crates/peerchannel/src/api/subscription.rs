@@ -517,6 +517,13 @@ impl Subscribed<Incoming> {
         self.receiver.has_recovered()
     }
 
+    /// Returns whether the requested history reaches back further than the messages that the mesh still keeps, so that
+    /// it may lack some. No gap reports those. The result is known once the history has yielded an item, or has ended.
+    #[must_use]
+    pub fn has_evicted_history(&self) -> bool {
+        self.receiver.has_evicted_history()
+    }
+
     fn is_in_history(&self) -> bool {
         self.progress.as_ref().is_some_and(|progress| progress.is_in_history(&self.receiver, self.held()))
     }

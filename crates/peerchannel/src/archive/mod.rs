@@ -13,7 +13,9 @@
 
 mod committer;
 mod demands;
+mod forward;
 mod monitor;
+mod permitted;
 mod pull;
 mod pull_plan;
 mod receipt_server;
@@ -39,7 +41,7 @@ pub(crate) use self::serve::serve;
 use self::writer::Recency;
 pub(crate) use self::writer::Writer;
 use crate::dispatch::Registry;
-use crate::host::{Host, Task, record_of};
+use crate::host::{Archives, Host, Task, record_of};
 use crate::platform::blocking_if;
 use crate::types::{JoinError, StartError, StoreOptions, StoreStatus};
 
@@ -119,6 +121,16 @@ impl LocalStore {
                 self.writer.append_retained(logged, recency, publisher, registry);
             }
         }
+        if core.take_sync_request() {
+            self.writer.hurry();
+        }
+    }
+
+    /// Tells the core which of its batches are on disk, so that it can confirm them.
+    pub(crate) fn report_synced(&self, core: &mut Node, now: Time) {
+        if let Some(unsynced) = self.writer.unsynced() {
+            core.note_synced(now, |stream| unsynced.get(stream).copied());
+        }
     }
 
     /// Records that the core has missed messages, so that the archive fetches them from other members.
@@ -134,6 +146,14 @@ impl LocalStore {
 
     pub(crate) fn status(&self) -> StoreStatus {
         self.monitor.status(self.writer.store())
+    }
+
+    /// Returns whether this is an archive of which the other live `archives` have no complete copy.
+    pub(crate) fn has_only_copy(&self, archives: &Archives) -> bool {
+        let store = self.writer.store();
+        let health = store.health();
+        let mut used = health.rules.iter().filter(|rule| rule.bytes > 0);
+        used.any(|rule| !self.monitor.is_copied(&rule.channels, archives))
     }
 
     pub(crate) const fn writer(&self) -> &Arc<Writer> {

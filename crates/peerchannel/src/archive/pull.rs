@@ -34,6 +34,7 @@ pub(super) async fn from_memory(host: Arc<Host>, writer: Arc<Writer>, demands: A
                 let is_complete = fetch(&host, &writer, pull, offered).await.is_some();
                 if is_complete && pull == Pull::Sweep(None) {
                     writer.note_repaired(drops);
+                    host.registry().request_catch_up();
                 }
                 sleep(if is_complete { ROUND_INTERVAL_MIN } else { RETRY }).await;
                 (pull, is_complete)
@@ -60,7 +61,7 @@ async fn fetch(host: &Arc<Host>, writer: &Arc<Writer>, pull: Pull, offered: Vec<
         Pull::Sweep(member) => (member, None),
         Pull::Publisher(publisher) => (Some(publisher), Some(publisher)),
     };
-    let fetch = Fetch { host, writer, source: Source::memory(member) };
+    let fetch = Fetch { host, writer, source: Source::memory(member), monitor: None };
     for publisher in offered.into_iter().map(Some).chain([publisher]) {
         for channels in writer.store().rules().channels() {
             fetch.everything(ReplayQuery { publisher, ..ReplayQuery::new(channels.clone()) }).await?;

@@ -6,16 +6,18 @@ use std::time::Duration;
 
 use peerchannel_runtime::time::timeout;
 use peerchannel_store::StoreError;
-use peerchannel_wire::{LoggedBatch, NodeId, ReplayReply, ReplayRequest, Right, Rights, Tier};
+use peerchannel_wire::{NodeId, ReplayEnd, ReplayReply, ReplayRequest, Tier};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
 use super::LocalStore;
+use super::forward::forward;
+use super::permitted::Permitted;
 use super::receipt_server::serve_receipts;
 use crate::host::Host;
 use crate::net::MemberStream;
-use crate::replay::{FrameReader, LocalAnswer, SESSION_TIMEOUT, SessionError, write_frames};
+use crate::replay::{FrameReader, LocalAnswer, SESSION_TIMEOUT, SessionError, restore, write_frames};
 
 /// Maximum number of sessions served at once. It is high enough for each of the node's connections to keep a
 /// session open for storage receipts. An idle session costs little.
@@ -41,11 +43,19 @@ const SMALL_PAGE: usize = 2 << 20;
 /// request. The requester gives up on an archive after 3 s.
 const FLUSH_WAIT: Duration = Duration::from_secs(1);
 
+/// Maximum number of requests that are passed on to other members at once. Each holds one frame.
+const FORWARDS_MAX: usize = 8;
+
+/// Maximum time for which this node copies from a leaving member. It suffices for 64 MiB at 1 Mbit/s.
+const TAKEOVER_MAX: Duration = Duration::from_secs(600);
+
 struct Server {
     host: Arc<Host>,
     store: Option<Arc<LocalStore>>,
     answers: Semaphore,
     pages: Semaphore,
+    forwards: Semaphore,
+    takeovers: Semaphore,
 }
 
 /// Serves sessions until the node leaves the mesh. A session over a limit is closed, and its member retries.
@@ -59,6 +69,8 @@ pub(crate) async fn serve(
         store,
         answers: Semaphore::new(ANSWERS_MAX),
         pages: Semaphore::new(PAGES_MAX),
+        forwards: Semaphore::new(FORWARDS_MAX),
+        takeovers: Semaphore::new(1),
     });
     let mut tasks = JoinSet::new();
     let mut members = HashMap::<_, NodeId>::new();
@@ -79,6 +91,8 @@ impl Server {
         let mut frames = FrameReader::of_requests(stream);
         let result = match timeout(SESSION_TIMEOUT, frames.request(SESSION_TIMEOUT)).await {
             Ok(Ok(ReplayRequest::Receipts)) => self.serve_receipts(&mut frames).await,
+            Ok(Ok(ReplayRequest::TakeOver)) => self.take_over(frames.stream()).await,
+            Ok(Ok(ReplayRequest::Forward(member))) => self.forward(&mut frames, member).await,
             Ok(Ok(request)) => self.answer(frames.stream(), request).await,
             Ok(Err(error)) => Err(error),
             Err(elapsed) => Err(elapsed.into()),
@@ -87,9 +101,7 @@ impl Server {
         if let Err(error) = result {
             tracing::debug!(node = %stream.member().short(), %error, "a replay session ended early");
             let Some(why) = reason(&error) else { return };
-            let mut frame = Vec::new();
-            ReplayReply::Failed(why).encode_into(&mut frame);
-            let _ = write_frames(stream, &frame).await;
+            let _ = write_reply(stream, &ReplayReply::Failed(why)).await;
         }
         // A reader that misses this timeout opens a new session for the rest.
         let _ = timeout(3 * SESSION_TIMEOUT, stream.finish()).await;
@@ -105,6 +117,22 @@ impl Server {
         }
     }
 
+    /// Copies what a leaving member retains, and confirms that.
+    async fn take_over(&self, stream: &mut MemberStream) -> Result<(), SessionError> {
+        let _turn = timeout(SESSION_TIMEOUT, self.takeovers.acquire()).await?;
+        timeout(TAKEOVER_MAX, restore(&self.host, stream.member())).await??;
+        write_reply(stream, &ReplayReply::End(ReplayEnd::default())).await
+    }
+
+    async fn forward(
+        &self,
+        frames: &mut FrameReader<MemberStream>,
+        member: NodeId,
+    ) -> Result<(), SessionError> {
+        let _turn = timeout(SESSION_TIMEOUT, self.forwards.acquire()).await?;
+        forward(&self.host, frames, member).await
+    }
+
     async fn answer(&self, stream: &mut MemberStream, request: ReplayRequest) -> Result<(), SessionError> {
         if let ReplayRequest::List(Tier::Archive, _)
         | ReplayRequest::Scan(Tier::Archive, _)
@@ -115,6 +143,11 @@ impl Server {
         {
             let _ = timeout(FLUSH_WAIT, store.writer.flush()).await;
         }
+        // Another archive asks for the values once it has stored all messages.
+        let copied = match &request {
+            ReplayRequest::ValuesAndDamage(query) => Some(query.channels.clone()),
+            _ => None,
+        };
         let reader = stream.rights().clone();
         let mut answer = LocalAnswer::new(self.host.clone(), request, &reader)?;
         // The semaphores are never closed.
@@ -124,7 +157,8 @@ impl Server {
             let page = answer.page().await?;
             let mut encoded = Vec::new();
             let is_last = matches!(page.last(), Some(ReplayReply::End(_)));
-            for frame in permitted(page, &reader, stream.member()) {
+            let mut permitted = Permitted::new(reader.clone(), stream.member());
+            for frame in page.into_iter().flat_map(|frame| permitted.filter(frame)) {
                 frame.encode_into(&mut encoded);
             }
             let _permit = (encoded.len() > SMALL_PAGE).then_some(permit);
@@ -134,35 +168,20 @@ impl Server {
             }
             write_frames(stream, &encoded).await?;
             if is_last {
-                return Ok(());
+                break;
             }
         }
+        if let Some((store, channels)) = self.store.as_ref().zip(copied) {
+            store.monitor.note_copier(stream.member(), channels, &self.host.members().archives());
+        }
+        Ok(())
     }
 }
 
-/// Removes the batches that a member may not read from a page, each with the publisher's record before it. Archives
-/// copy every channel, and a publisher checks its own values. Listings remain, since digests show the same.
-fn permitted(page: Vec<ReplayReply>, rights: &Rights, reader: NodeId) -> impl Iterator<Item = ReplayReply> {
-    let is_archive = rights.holds(&Right::Archive);
-    let may_read = move |LoggedBatch { stream, .. }: &LoggedBatch| {
-        is_archive || stream.origin == reader || rights.may_read(&stream.channel)
-    };
-    // A page has a publisher's record once, before its first batch, which need not be the first permitted one.
-    let mut records = HashMap::new();
-    page.into_iter()
-        .flat_map(move |frame| match frame {
-            ReplayReply::Publisher(publisher) if !is_archive => {
-                records.insert(publisher.record.facts().node, publisher);
-                [None, None]
-            }
-            ReplayReply::Batch(logged) if !may_read(&logged) => [None, None],
-            ReplayReply::Batch(logged) => [
-                records.remove(&logged.stream.origin).map(ReplayReply::Publisher),
-                Some(ReplayReply::Batch(logged)),
-            ],
-            frame => [None, Some(frame)],
-        })
-        .flatten()
+pub(super) async fn write_reply(stream: &mut MemberStream, reply: &ReplayReply) -> Result<(), SessionError> {
+    let mut frame = Vec::new();
+    reply.encode_into(&mut frame);
+    write_frames(stream, &frame).await
 }
 
 /// Returns the error text to send to the remote member, or `None` if the error has made the session's byte

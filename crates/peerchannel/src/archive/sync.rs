@@ -4,6 +4,7 @@
 //! Each archive does this independently. It asks a source which sequence ranges it holds, subtracts its own
 //! ranges, and reads the rest. Batches are immutable and signed, so no consensus is needed.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,6 +67,29 @@ struct ListingEnd {
     doubts: Vec<Doubt>,
 }
 
+/// For each other archive that this one has begun to copy, whether it has once finished.
+#[derive(Default)]
+struct FirstCopies(HashMap<Peer, bool>);
+
+impl FirstCopies {
+    /// Returns whether the copy that begins is the first.
+    fn begin(&mut self, peer: Peer) -> bool {
+        !*self.0.entry(peer).or_default()
+    }
+
+    fn finish(&mut self, peer: Peer) {
+        self.0.insert(peer, true);
+    }
+
+    fn retain(&mut self, is_known: impl Fn(&Peer) -> bool) {
+        self.0.retain(|peer, _| is_known(peer));
+    }
+
+    fn are_finished(&self) -> bool {
+        self.0.values().all(|is_finished| *is_finished)
+    }
+}
+
 /// Keeps this archive in sync with the other archives.
 pub(super) async fn from_archives(
     host: Arc<Host>,
@@ -77,28 +101,42 @@ pub(super) async fn from_archives(
     let mut missed = demands.missed();
     let peer = |archive: &Archive| archive.store().map_or(Peer::Node(archive.node()), Peer::Store);
     let mut plan = SyncPlan::new(writer.store().health().messages);
+    let mut first_copies = FirstCopies::default();
+    if host.searched().await.is_ok() && !host.is_online() {
+        monitor.note_alone();
+    }
     while host.settled().await.is_ok() {
         let archives = host.members().archives();
         let mut failed = false;
         plan.on_damage_count(writer.store().health().damage_count);
         monitor.note_copying();
         let live: Vec<_> = archives.live(&Channels::All).map(peer).collect();
-        plan.retain(&live, &archives.absent(&Channels::All).map(peer).collect::<Vec<_>>());
+        let absent: Vec<_> = archives.absent(&Channels::All).map(peer).collect();
+        plan.retain(&live, &absent);
+        first_copies.retain(|peer| live.contains(peer) || absent.contains(peer));
         for (index, archive) in archives.live(&Channels::All).enumerate() {
             let source = Source::archive(Some(archive.node()));
-            let fetch = Fetch { host: &host, writer: &writer, source };
+            let progress = first_copies.begin(peer(archive)).then_some(&*monitor);
+            let fetch = Fetch { host: &host, writer: &writer, source, monitor: progress };
+            let mut is_copied = true;
             let rules = writer.store().rules().channels();
             for channels in rules.filter(|channels| index < FEW_ARCHIVES || archive.may_store(channels)) {
                 if fetch.limited(fetch.follow(&mut plan, &(peer(archive), channels.clone()))).await.is_none()
                 {
-                    failed = true;
+                    is_copied = false;
                     break;
                 }
             }
+            if is_copied {
+                first_copies.finish(peer(archive));
+            }
+            failed |= !is_copied;
         }
         if !failed {
-            monitor.note_caught_up();
             plan.on_round();
+            if first_copies.are_finished() {
+                monitor.note_caught_up();
+            }
         }
         host.copied().send_replace(plan.watermarks().collect());
         sleep(ROUND_INTERVAL_MIN).await;
@@ -115,6 +153,8 @@ pub(super) struct Fetch<'a> {
     pub(super) host: &'a Arc<Host>,
     pub(super) writer: &'a Writer,
     pub(super) source: Source,
+    /// Receives the progress of the first copy from another archive.
+    pub(super) monitor: Option<&'a Monitor>,
 }
 
 impl Fetch<'_> {
@@ -176,6 +216,10 @@ impl Fetch<'_> {
             // A publisher that requests a pull is waiting for its newest messages, so they are live even if
             // its clock is wrong.
             let live_from_ms = query.publisher.map(|_| newest_ms.saturating_sub(CLOCKS_DIFFER_MS));
+            if let Some(monitor) = self.monitor {
+                let counts = missing.iter().map(|range| range.last().get() - range.first().get() + 1);
+                monitor.note_missing(counts.fold(0, u64::saturating_add));
+            }
             self.read(&missing, query, live_from_ms).await?;
             match end {
                 Some(end) => return Ok(end),
@@ -257,7 +301,7 @@ impl Fetch<'_> {
                         ));
                     }
                     ReplayReply::ScanEnd(last) if page.is_none() => page = Some(last),
-                    ReplayReply::Copied(_) => {}
+                    ReplayReply::Copied(_) | ReplayReply::Evicted(_) => {}
                     ReplayReply::End(last) => end = Some(last),
                     _ => return Err(SessionError::Violation("a frame that was not asked for")),
                 }
@@ -302,6 +346,9 @@ impl Fetch<'_> {
                 ReplayReply::Batch(logged) if query.contains(&logged.stream) => {
                     unsynced += logged.batch.memory_bytes();
                     let checked = verifier.check(self.host, self.source, &logged)?;
+                    if let (Some(monitor), Kind::Messages { .. }) = (self.monitor, kind) {
+                        monitor.note_copied(logged.batch.count() as u64);
+                    }
                     receipts.extend(permitted(logged, &checked).map(|logged| {
                         self.writer.submit(|changes| {
                             if let Some(publisher) = checked.publisher {

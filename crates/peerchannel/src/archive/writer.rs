@@ -80,6 +80,14 @@ struct Load {
 }
 
 impl State {
+    fn positions(&self) -> HashMap<StreamId, Sequence> {
+        let mut positions = self.waiting.positions.clone();
+        for (stream, at) in &self.writing.positions {
+            positions.entry(stream.clone()).and_modify(|other| *other = *at.min(other)).or_insert(*at);
+        }
+        positions
+    }
+
     const fn is_behind(&self) -> bool {
         self.waiting.bytes + self.writing.bytes > BEHIND_BYTES
     }
@@ -202,9 +210,18 @@ impl Writer {
         if !state.is_behind() {
             return HashMap::new();
         }
-        // Positions in `writing` are earlier, so they come last and overwrite those in `waiting`.
-        let positions = state.waiting.positions.iter().chain(&state.writing.positions);
-        positions.map(|(stream, at)| (stream.clone(), *at)).collect()
+        state.positions()
+    }
+
+    /// Like [`behind`](Self::behind), however short the queue is. Returns `None` while dropped batches are missing.
+    pub(super) fn unsynced(&self) -> Option<HashMap<StreamId, Sequence>> {
+        let state = self.lock();
+        (state.drops == state.drops_repaired).then(|| state.positions())
+    }
+
+    /// Starts a commit now, because a neighbor waits for the buffered batches.
+    pub(super) fn hurry(&self) {
+        self.wake.notify_one();
     }
 
     /// Returns how often batches have been dropped so far.
@@ -280,14 +297,13 @@ impl Writer {
 
     pub(super) fn end_commit(&self, group: Group, commit: Commit, registry: &Registry) {
         let mut state = self.lock();
-        let was_behind = state.is_behind();
         let written = std::mem::take(&mut state.writing);
         if commit.is_err() {
             state.drops += u64::from(written.bytes > 0);
             state.changes.carry_over(&group.changes);
         }
         drop(state);
-        if was_behind {
+        if written.bytes > 0 {
             registry.request_catch_up();
         }
         let outcome = commit.clone().map(drop);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use peerchannel_mesh::Filter;
 use peerchannel_wire::limits::SEAL_OVERHEAD_MAX;
 use peerchannel_wire::{ChannelName, Channels, MemberName, NodeId};
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
 use super::command::Command;
@@ -34,12 +35,28 @@ struct Inner {
     parts: Arc<Parts>,
     requester: Requester,
     hints: HintLog,
+    runtime: Handle,
 }
 
 impl DriverHandle {
     pub(super) fn new(commands: mpsc::Sender<Command>, listeners: Arc<Listeners>, parts: Arc<Parts>) -> Self {
         let requester = Requester::new(parts.host().clone(), listeners.clone());
-        Self { inner: Arc::new(Inner { commands, listeners, parts, requester, hints: HintLog::default() }) }
+        let hints = HintLog::default();
+        Self {
+            inner: Arc::new(Inner {
+                commands,
+                listeners,
+                parts,
+                requester,
+                hints,
+                runtime: Handle::current(),
+            }),
+        }
+    }
+
+    /// Runs a task on the driver's runtime. The caller may have none.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.inner.runtime.spawn(task);
     }
 
     /// Opens the queue of a subscription. If this member may read none of `channels`, it yields only a report.

@@ -21,6 +21,7 @@ pub(super) struct Notifier {
     readiness: watch::Sender<Readiness>,
     /// Notified when a neighbor connects, or an archive appears, changes or disappears.
     peers: watch::Sender<()>,
+    members: watch::Sender<()>,
     disruptions: watch::Sender<Disruptions>,
     unreachable: UnreachableFilter,
     filter_panics: FilterPanics,
@@ -30,6 +31,9 @@ impl Notifier {
     /// Applies an event of the core to the watch channels and the message store. Returns whether the event
     /// concerns a member that is an archive.
     pub(super) fn observe(&self, cx: &Context, event: &Event) -> bool {
+        if let Event::MemberUp { .. } | Event::MemberChanged { .. } | Event::MemberDown { .. } = event {
+            self.members.send_replace(());
+        }
         match event {
             Event::NeighborUp { node, .. }
             | Event::MemberUp { node, .. }
@@ -118,7 +122,12 @@ impl Notifier {
     }
 
     pub(super) fn watches(&self) -> Watches {
-        Watches::new(self.readiness.subscribe(), self.peers.subscribe(), self.disruptions.subscribe())
+        Watches::new(
+            self.readiness.subscribe(),
+            self.peers.subscribe(),
+            self.members.subscribe(),
+            self.disruptions.subscribe(),
+        )
     }
 
     fn update_readiness(&self, event: &Event) {

@@ -8,6 +8,7 @@ use crate::archive::{LocalStore, Receipts, serve};
 use crate::host::{Host, Task};
 use crate::net::{Builtin, Listeners};
 use crate::outbox::{Outbox, PublishPath, Settler};
+use crate::replay::keep_second_copy;
 use crate::sealing::{Keys, Roster, Sealing};
 use crate::types::StoreId;
 use crate::values::KeyedWrites;
@@ -67,6 +68,7 @@ impl Parts {
             Box::pin(serve(host.clone(), self.store.clone(), listeners.accept_builtin(Builtin::Replay))),
             Box::pin(self.receipts.clone().collect(host.clone(), own_archive)),
             Box::pin(self.writes.clone().run()),
+            Box::pin(keep_second_copy(host.clone())),
         ];
         if let Some(roster) = &self.roster {
             tasks.extend(roster.tasks(listeners.accept_builtin(Builtin::Keys)));

@@ -269,6 +269,8 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     }
     if let Some(store) = &archive {
         let scope = ArchiveScope::new(store.id(), store.rules().channels().cloned().collect());
+        let scope = scope.with_age_limits(store.rules().limits().map(peerchannel_store::Limits::age_max));
+        core.confirm_when_synced(scope.channels.clone());
         core.set_archive_with(now, Some(scope));
     }
     for revocation in revocations {
@@ -301,6 +303,10 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     if let Some(keys) = keys.clone() {
         entry = entry.with_reinstatements(move |shown| keys.reinstatement(shown));
     }
+    let mut trust = Trust::new(certification, history_trust, plan.rule);
+    if let Some(keys) = keys.clone() {
+        trust = trust.with_current_rights(Box::new(move |shown| keys.current_rights(shown)));
+    }
     let entry = Arc::new(entry);
     let report = plan.config.diagnostics.then(|| commands.downgrade()).map(|driver| {
         move || {
@@ -315,7 +321,7 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     let mailbox = Mailbox::new(commands.downgrade(), Command::Host);
     let host =
         Host::new(info.clone(), &core, mailbox, registry.clone(), notifier.watches(), plan.config.mesh)
-            .with_trust(Trust::new(certification, history_trust, plan.rule))
+            .with_trust(trust)
             .with_archive(archive);
     let host = Arc::new(host);
     let parts = Arc::new(Parts::new(host.clone(), store, outbox, keys));

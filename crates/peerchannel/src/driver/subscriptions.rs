@@ -39,6 +39,9 @@ impl Subscriptions {
         cx.core.with(|core, now| {
             let unwritten = cx.parts.store().map(|store| store.writer().behind()).unwrap_or_default();
             self.consumers.catch_up(&cx.registry, unwritten, core, now);
+            if let Some(store) = cx.parts.store() {
+                store.report_synced(core, now);
+            }
         });
     }
 

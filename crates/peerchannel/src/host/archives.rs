@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
+use std::time::Duration;
 
 use peerchannel_mesh::Node;
-use peerchannel_wire::{Channels, Epoch, MemberRecord, MemberStatus, NodeId};
+use peerchannel_wire::{ChannelName, Channels, Epoch, MemberRecord, MemberStatus, NodeId};
 
 /// Threshold up to which this node reads from all archives, regardless of the channels that they advertise.
 /// Reading from all is useful because an archive may still hold messages of channels that it stored in the
@@ -18,6 +19,17 @@ pub(crate) struct Archives {
     /// Archives that have failed, left or suspended. An archive is omitted if its store has since reappeared
     /// under another node id.
     absent: Vec<Archive>,
+}
+
+/// Returns the age by which every known archive of a channel has evicted a message, if they all have such a limit.
+pub(super) fn age_limit(core: &Node, channel: &ChannelName) -> Option<Duration> {
+    let archives = Archives::of(core);
+    let channels = Channels::One(channel.clone());
+    let own = core.own_record().filter(|record| record.is_archive());
+    let own = own.map(|record| Archive { record: record.clone(), status: MemberStatus::Alive });
+    let keeping = archives.all(&channels).chain(own.iter().filter(|own| own.may_store(&channels)));
+    let limits = keeping.map(|archive| archive.record.archive_scope()?.age_limit(channel));
+    limits.collect::<Option<Vec<_>>>()?.into_iter().max()
 }
 
 #[derive(Debug, Clone)]

@@ -3,9 +3,10 @@
 use std::sync::Weak;
 
 use peerchannel_mesh::{MemberView, Node, Time};
-use peerchannel_wire::{MemberName, MemberRecord, MemberStatus, NodeId, PublisherRecord};
+use peerchannel_wire::{ChannelName, MemberName, MemberRecord, MemberStatus, NodeId, PublisherRecord, Tier};
 
-use super::archives::Archives;
+use super::archives::{self, Archives};
+use super::seniority::{self, Seniority};
 use super::shared::SharedCore;
 use crate::platform::wall_ms;
 
@@ -89,6 +90,28 @@ impl<'a> Members<'a> {
             let full = older_among(&is_full);
             if full.is_empty() { older_among(&|_| true) } else { full }
         })
+    }
+
+    /// Returns the age by which every known archive of a channel has evicted a message, if they all have a limit.
+    pub(crate) fn age_limit(&self, channel: &ChannelName) -> Option<std::time::Duration> {
+        self.read(|core, _| archives::age_limit(core, channel))
+    }
+
+    pub(crate) fn seniority(&self) -> Seniority {
+        self.read(|core, _| Seniority::of(core))
+    }
+
+    /// Returns the oldest neighbor that can take over this node's retention, unless an older member has all of it.
+    pub(crate) fn heir(&self) -> Option<NodeId> {
+        self.read(|core, _| seniority::heir(core))
+    }
+
+    /// Returns the neighbor through which this node can read `tier` of a member that it cannot reach.
+    pub(crate) fn gateway_to(&self, member: NodeId, tier: Tier) -> Option<NodeId> {
+        if self.neighbors().contains(&member) {
+            return None;
+        }
+        self.read(|core, _| seniority::gateway(core, tier))
     }
 
     pub(crate) fn name_of(&self, node: NodeId) -> Option<MemberName> {

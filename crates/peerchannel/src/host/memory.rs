@@ -84,6 +84,34 @@ impl<'a> Memory<'a> {
         self.core.with(|core, _| core.retain(logged));
     }
 
+    /// Retains a verified batch from before this node's join, and offers it to members that return from an absence.
+    pub(crate) fn restore(&self, logged: &LoggedBatch, publisher: Option<&PublisherRecord>) {
+        self.core.with(|core, now| core.restore(now, logged, publisher.map(|it| &it.record)));
+    }
+
+    /// Returns the messages of another member's listing that live delivery will not bring, and that would stay in
+    /// retention.
+    pub(crate) fn lacking_history(&self, offered: &Listed) -> Vec<StreamRange> {
+        let stream = &offered.stream;
+        self.core.with(|core, _| {
+            if !core.retention().has_room_for(stream.origin) {
+                return Vec::new();
+            }
+            let end = core.history_end(stream).unwrap_or_else(|| offered.end());
+            let lacking = offered.held.without(&core.retention().stream(stream).held);
+            let range = |(first, last): (_, Sequence)| StreamRange::new(stream.clone(), first, last.min(end));
+            lacking.ranges().filter_map(range).collect()
+        })
+    }
+
+    pub(crate) fn evicted_ms(&self, channels: &Channels) -> Option<u64> {
+        self.core.with(|core, _| core.retention().evicted_ms(channels))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.core.with(|core, _| core.retention().is_empty())
+    }
+
     /// Retains the values in a verified batch.
     pub(crate) fn retain_values(&self, logged: &LoggedBatch) {
         self.core.with(|core, _| core.retain_values(logged));
@@ -126,12 +154,9 @@ impl<'a> Memory<'a> {
         })
     }
 
-    /// Returns the record of a publisher that the member table has forgotten. Readers need it where rights apply,
-    /// and an archive needs it to store what it could not write at first.
+    /// Returns the record of a publisher that the member table has forgotten. Only meshes with certificates keep those.
     fn former(&self, stream: &StreamId) -> Option<PublisherRecord> {
-        let trust = self.host.trust();
-        let is_needed = trust.has_restricted() || self.host.archive().is_some();
-        if is_needed { trust.former_records().get(stream.origin) } else { None }
+        self.host.trust().former_records().get(stream.origin)
     }
 
     fn read<T>(&self, read: impl FnOnce(Retention<'_>) -> T) -> Result<T, StoreError> {

@@ -18,6 +18,7 @@ mod receipt;
 mod records;
 mod rights;
 mod sender;
+mod seniority;
 mod shared;
 mod trust;
 mod watches;
@@ -46,6 +47,7 @@ pub(crate) use self::publish::{Accepted, PublishLane, PublishRequest, WhenBusy};
 pub(crate) use self::receipt::{Promise, Receipt};
 pub(crate) use self::sender::PUBLISHERS_MAX;
 use self::sender::Sender;
+pub(crate) use self::seniority::Seniority;
 pub(crate) use self::shared::{Journal, SharedCore};
 pub(crate) use self::trust::{Trust, Trustworthiness};
 pub(crate) use self::watches::{Disruptions, Readiness, Watches};
@@ -55,6 +57,9 @@ use crate::types::{Left, MemberInfo, StreamError};
 
 /// The core has no event for a baseline, which arrives shortly after a neighbor connects.
 const BASELINE_POLL: Duration = Duration::from_millis(10);
+
+/// Nor has it one for the end of its search for members.
+const SEARCH_POLL: Duration = Duration::from_millis(50);
 
 /// A background task that runs until this node leaves the mesh.
 pub(crate) type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -141,6 +146,18 @@ impl Host {
             }
             self.watches.wait_for(|readiness| readiness.online).await?;
             sleep(BASELINE_POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Waits until this node has a neighbor, or has asked its resolvers and dialed what they found in vain. Cancel safe.
+    pub(crate) async fn searched(&self) -> Result<(), Left> {
+        // A dial follows a resolver's answer only after a moment.
+        let mut idle_polls = 0;
+        while idle_polls < 3 && !self.is_online() {
+            sleep(SEARCH_POLL).await;
+            let is_searching = self.core.upgrade().ok_or(Left)?.with(|core, _| core.is_searching());
+            idle_polls = if is_searching { 0 } else { idle_polls + 1 };
         }
         Ok(())
     }

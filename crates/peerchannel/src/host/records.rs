@@ -1,6 +1,6 @@
 //! The records of members that the member table may have forgotten, and the rights of their earlier runs.
 //!
-//! Where rights apply, a message is worthless without its publisher's record. Retention can outlast the table's memory
+//! With certificates, a message is worthless without its publisher's record. Retention can outlast the table's memory
 //! of a departure, so a replay of retained messages takes the records from here.
 
 use std::collections::{HashMap, VecDeque};

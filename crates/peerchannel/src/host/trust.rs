@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use peerchannel_security::{AdmissionRule, Applicant, CertificateFault, Certification, HistoryTrust};
-use peerchannel_wire::{MemberName, MeshId, NodeId, PublisherRecord};
+use peerchannel_wire::{
+    ChannelName, MemberCertificate, MemberName, MemberRecord, MeshId, NodeId, PublisherRecord, Rights,
+};
 
 use super::records::FormerRecords;
 use crate::platform::wall_ms;
@@ -17,6 +19,9 @@ pub(crate) enum Trustworthiness {
     Untrusted,
 }
 
+/// Returns the rights that the holder of an expelled certificate has under the one that replaces it.
+type CurrentRights = Box<dyn Fn(&MemberCertificate) -> Option<Rights> + Send + Sync>;
+
 #[derive(Default)]
 pub(crate) struct Trust {
     /// `None` unless the mesh requires certificates.
@@ -24,6 +29,8 @@ pub(crate) struct Trust {
     history: HistoryTrust,
     rule: Option<AdmissionRule>,
     former_records: FormerRecords,
+    /// `None` unless the mesh has a roster.
+    current_rights: Option<CurrentRights>,
 }
 
 impl Trust {
@@ -32,7 +39,19 @@ impl Trust {
         history: HistoryTrust,
         rule: Option<AdmissionRule>,
     ) -> Self {
-        Self { certification, history, rule, former_records: FormerRecords::default() }
+        Self { certification, history, rule, ..Self::default() }
+    }
+
+    pub(crate) fn with_current_rights(self, current_rights: CurrentRights) -> Self {
+        Self { current_rights: Some(current_rights), ..self }
+    }
+
+    /// Returns whether the holder of an expelled certificate may publish in a channel with its new one. It then gains
+    /// nothing by using the old one.
+    pub(crate) fn may_still_publish(&self, record: &MemberRecord, channel: &ChannelName) -> bool {
+        let shown = record.facts().certificate.as_deref();
+        let rights = self.current_rights.as_ref().zip(shown).and_then(|(current, shown)| current(shown));
+        rights.is_some_and(|rights| rights.may_publish(channel))
     }
 
     /// Returns whether the mesh accepts a publisher's messages. The publisher's certificate must have been valid

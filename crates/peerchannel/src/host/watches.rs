@@ -30,6 +30,7 @@ pub(crate) struct Disruptions {
 pub(crate) struct Watches {
     readiness: watch::Receiver<Readiness>,
     peers: watch::Receiver<()>,
+    members: watch::Receiver<()>,
     disruptions: watch::Receiver<Disruptions>,
 }
 
@@ -37,9 +38,10 @@ impl Watches {
     pub(crate) const fn new(
         readiness: watch::Receiver<Readiness>,
         peers: watch::Receiver<()>,
+        members: watch::Receiver<()>,
         disruptions: watch::Receiver<Disruptions>,
     ) -> Self {
-        Self { readiness, peers, disruptions }
+        Self { readiness, peers, members, disruptions }
     }
 
     /// Waits until a condition holds. Cancel safe.
@@ -59,6 +61,11 @@ impl Watches {
     /// or disappears.
     pub(crate) fn peers(&self) -> watch::Receiver<()> {
         self.peers.clone()
+    }
+
+    /// Returns a receiver that is notified when any member appears, changes or disappears.
+    pub(crate) fn members(&self) -> watch::Receiver<()> {
+        self.members.clone()
     }
 
     pub(crate) const fn disruptions(&self) -> &watch::Receiver<Disruptions> {

@@ -49,6 +49,13 @@ pub(crate) enum SessionError {
     Left(#[from] Left),
 }
 
+impl SessionError {
+    /// Returns whether a connection to the member was tried, and none came about.
+    pub(super) const fn is_unreachable(&self) -> bool {
+        matches!(self, Self::TimedOut(_) | Self::Stream(StreamError::Unreachable(_)))
+    }
+}
+
 /// Opens a session and sends its first request.
 pub(crate) async fn connect(
     host: &Host,

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{Either, select};
 use peerchannel_catchup::Source;
-use peerchannel_runtime::time::{Instant, timeout};
+use peerchannel_runtime::time::{Instant, sleep, timeout};
 use peerchannel_store::Answer;
-use peerchannel_wire::{PublisherRecord, ReplayReply, ReplayRequest, Rights, Tier};
+use peerchannel_wire::{NodeId, PublisherRecord, ReplayReply, ReplayRequest, Rights, Tier};
 
-use super::session::{FrameReader, SessionError, connect_with};
+use super::session::{FrameReader, SessionError, connect, connect_with, write_frames};
 use super::unexpired::Unexpired;
 use crate::host::Host;
 use crate::net::MemberStream;
@@ -21,6 +22,9 @@ pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum time that a source may take to find its next stream or value for a listing (a guess).
 pub(super) const SEARCH_MAX: Duration = Duration::from_secs(120);
+
+/// Time that a direct connection to a member gets before a neighbor is asked to pass the request on as well.
+const DIRECT_HEAD_START: Duration = Duration::from_secs(1);
 
 /// Maximum number of watermarks of other archives that an archive reports. A cursor holds no more.
 const COPIED_MAX: usize = 96;
@@ -35,11 +39,47 @@ enum Inner {
 }
 
 impl Reading {
-    /// Sends a request to a source, and returns its replies.
-    ///
-    /// An archive measures the age in a scan from when it receives the request, so the time to open the session,
-    /// which can be seconds, is added to it.
+    /// Sends a request to a source, and returns its replies. A member that this node cannot reach is asked through a
+    /// neighbor.
     pub(crate) async fn open(
+        host: &Arc<Host>,
+        source: Source,
+        request: ReplayRequest,
+    ) -> Result<Self, SessionError> {
+        let gateway = source.member.and_then(|member| host.members().gateway_to(member, source.tier));
+        let Some((member, gateway)) = source.member.zip(gateway) else {
+            return Self::open_directly(host, source, request).await;
+        };
+        let began = Instant::now();
+        let direct = Box::pin(Self::open_directly(host, source, request.clone()));
+        let forwarded = Box::pin(async {
+            sleep(DIRECT_HEAD_START).await;
+            Self::open_through(host, (gateway, member), request, began).await
+        });
+        match select(direct, forwarded).await {
+            Either::Left((Err(error), forwarded)) if error.is_unreachable() => forwarded.await.or(Err(error)),
+            Either::Right((Err(_), direct)) => direct.await,
+            Either::Left((opened, _)) | Either::Right((opened, _)) => opened,
+        }
+    }
+
+    async fn open_through(
+        host: &Host,
+        (gateway, member): (NodeId, NodeId),
+        mut request: ReplayRequest,
+        began: Instant,
+    ) -> Result<Self, SessionError> {
+        let stream =
+            timeout(SESSION_TIMEOUT, connect(host, gateway, &ReplayRequest::Forward(member))).await??;
+        let mut frames = FrameReader::of_replies(stream);
+        add_delay(&mut request, began.elapsed());
+        write_frames(frames.stream(), &request.encode()).await?;
+        frames.reply(SESSION_TIMEOUT, SESSION_TIMEOUT).await?;
+        Ok(Self(Inner::Remote(Box::new(frames), SESSION_TIMEOUT)))
+    }
+
+    /// Like [`open`](Self::open), without the help of a neighbor.
+    pub(crate) async fn open_directly(
         host: &Arc<Host>,
         source: Source,
         mut request: ReplayRequest,
@@ -51,10 +91,7 @@ impl Reading {
         let limit = if matches!(request, ReplayRequest::Read(..)) { SESSION_TIMEOUT } else { SEARCH_MAX };
         let began = Instant::now();
         let encode = |round_trip| {
-            if let ReplayRequest::Scan(_, scan) = &mut request {
-                scan.age_ms =
-                    scan.age_ms.map(|age_ms| age_ms.saturating_add(millis(began.elapsed() + round_trip)));
-            }
+            add_delay(&mut request, began.elapsed() + round_trip);
             request.encode()
         };
         let stream = timeout(SESSION_TIMEOUT, connect_with(host, member, encode)).await??;
@@ -87,6 +124,14 @@ impl Reading {
     }
 }
 
+/// Adds the time to open a session, which can be seconds, to the age in a scan. An archive measures that age from when
+/// it receives the request.
+fn add_delay(request: &mut ReplayRequest, delay: Duration) {
+    if let ReplayRequest::Scan(_, scan) = request {
+        scan.age_ms = scan.age_ms.map(|age_ms| age_ms.saturating_add(millis(delay)));
+    }
+}
+
 /// This node's answer to a local or remote request.
 pub(crate) struct LocalAnswer {
     host: Arc<Host>,
@@ -110,6 +155,9 @@ impl LocalAnswer {
             let copied = host.copied().borrow();
             let copied = copied.iter().filter(|(channels, _)| channels.covers(&scan.query.channels));
             preamble.extend(copied.take(COPIED_MAX).map(|(_, watermark)| ReplayReply::Copied(*watermark)));
+        }
+        if let ReplayRequest::List(Tier::Memory, query) = &request {
+            preamble.extend(host.memory()?.evicted_ms(&query.channels).map(ReplayReply::Evicted));
         }
         let (tier, answer) = match request {
             ReplayRequest::List(tier, query) => (tier, Answer::list(query)),

@@ -9,7 +9,7 @@ use peerchannel_catchup::{
     Archive, Candidate, Checked, Checkpoint, Cut, Env, Failure, Item, Options, Source, Standing,
 };
 use peerchannel_mesh::{IncompleteReason, Reader};
-use peerchannel_wire::{ChannelName, LoggedBatch, NodeId, Sequence, StreamId};
+use peerchannel_wire::{ChannelName, Channels, LoggedBatch, NodeId, Right, Sequence, StreamId};
 use tokio::sync::Semaphore;
 
 use super::items::{convert, report};
@@ -257,6 +257,20 @@ impl Env for Subscriber {
 
     fn may_read(&self, channel: &ChannelName) -> bool {
         self.host.info().rights().may_read(channel)
+    }
+
+    fn read_rights(&self) -> u64 {
+        let mut hasher = blake3::Hasher::new();
+        for right in self.host.info().rights().limits().into_iter().flatten() {
+            if let Right::Read(pattern) = right
+                && self.inlet.channels().may_overlap(&Channels::Matching(pattern.clone()))
+            {
+                hasher.update(pattern.as_str().as_bytes()).update(&[0]);
+            }
+        }
+        let mut hash = [0; 8];
+        hasher.finalize_xof().fill(&mut hash);
+        u64::from_le_bytes(hash)
     }
 
     fn wants_history(&self, channel: &ChannelName) -> bool {

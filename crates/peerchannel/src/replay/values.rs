@@ -24,12 +24,22 @@ pub(crate) struct Value {
 pub(crate) async fn learn(
     host: &Arc<Host>,
     source: Source,
+    query: ReplayQuery,
+    through: Option<ValueKey>,
+    select: impl FnMut(&Value) -> bool,
+) -> Result<(), SessionError> {
+    learn_with(host, source, query, through, select, Verifier::default()).await
+}
+
+pub(super) async fn learn_with(
+    host: &Arc<Host>,
+    source: Source,
     mut query: ReplayQuery,
     through: Option<ValueKey>,
     mut select: impl FnMut(&Value) -> bool,
+    mut verifier: Verifier,
 ) -> Result<(), SessionError> {
     let mut reading = Reading::open(host, source, ReplayRequest::Values(source.tier, query.clone())).await?;
-    let mut verifier = Verifier::default();
     while through.is_none() || query.after < through {
         let (publisher, frame) = reading.next_with_publisher().await?;
         if let Some(publisher) = publisher {

@@ -43,6 +43,11 @@ impl Verifier {
         }
     }
 
+    /// Creates a verifier for batches that this node only retains. Each reader applies its own rules to them.
+    pub(super) fn for_memory() -> Self {
+        Self { accepts_departed: true, ..Self::default() }
+    }
+
     pub(crate) fn learn(
         &mut self,
         host: &Host,
@@ -85,7 +90,10 @@ impl Verifier {
             return Err(SessionError::Violation("a batch with a bad signature"));
         }
         let supplied = self.current_trust(host, source, stream.origin);
-        let is_expelled = supplied.is_some_and(|(_, trust)| trust == Trustworthiness::Expelled);
+        let is_expelled = |(publisher, trust): (&PublisherRecord, Trustworthiness)| {
+            trust == Trustworthiness::Expelled
+                && !host.trust().may_still_publish(&publisher.record, &stream.channel)
+        };
         // A neighbor has only the publisher's current record, which may be from after a change of its rights.
         let has_lost_right = |PublisherRecord { record, .. }: &PublisherRecord| {
             !record.rights().may_publish(&stream.channel)
@@ -93,7 +101,8 @@ impl Verifier {
         };
         let known = if supplied.is_none() { host.members().record_of(stream.origin) } else { None };
         let shown = supplied.map(|(publisher, _)| publisher).or(known.as_ref());
-        let needs_archive = source.is_neighbor() && (is_expelled || shown.is_some_and(has_lost_right));
+        let needs_archive =
+            source.is_neighbor() && (supplied.is_some_and(is_expelled) || shown.is_some_and(has_lost_right));
         let replayed = supplied.filter(|(_, trust)| *trust != Trustworthiness::Untrusted && !needs_archive);
         let known = if needs_archive { None } else { known };
         let publisher = replayed.map(|(publisher, _)| publisher.clone()).or(known);
@@ -113,7 +122,7 @@ impl Verifier {
         let verdicts = host.memory()?.verdicts(logged, supplied.map(|(_, trust)| trust));
 
         if let Some(publisher) = publisher.as_ref()
-            && host.trust().has_restricted()
+            && host.trust().requires_certificates()
         {
             // This node may retain the batch, and must then be able to serve the record. Its reader may ask for the rights.
             let former = host.trust().former_records();

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use peerchannel_runtime::HAS_FILES;
 use peerchannel_runtime::time::{Instant, sleep};
 use peerchannel_security::{CertificateError, Certification, KeyFolder, Keyring, MemberCredential};
-use peerchannel_wire::{KeyId, MemberCertificate, MeshId, Right};
+use peerchannel_wire::{KeyId, MemberCertificate, MeshId, Right, Rights};
 use tokio::sync::watch;
 
 use crate::host::Host;
@@ -130,6 +130,11 @@ impl Keys {
     /// Returns the entry that reinstates the holder of an expelled certificate, or changes its rights.
     pub(crate) fn reinstatement(&self, shown: &MemberCertificate) -> Option<Bytes> {
         self.with(|keyring, now| keyring.reinstatement(shown, now))
+    }
+
+    /// Returns the rights that the holder of an expelled certificate has under the one that replaces it.
+    pub(crate) fn current_rights(&self, shown: &MemberCertificate) -> Option<Rights> {
+        self.with(|keyring, now| keyring.current_rights(shown, now))
     }
 
     /// Invalidates the keys that publishers use.

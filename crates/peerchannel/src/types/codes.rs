@@ -68,6 +68,7 @@ impl PublishError {
             Self::Store(_) => "store",
             Self::Forbidden(_) | Self::Rejected(Rejection::Forbidden) => "forbidden",
             Self::NoKey => "no_key",
+            Self::DueTooLate { .. } => "due_too_late",
             Self::Header(_) => "invalid_id",
             Self::Left(_) => "left",
             Self::Rejected(_) | Self::Encode(_) | Self::Reentrant => "publish",

@@ -261,6 +261,17 @@ pub enum PublishError {
         "there is no key for the sealed channel: this member is expelled, or its keyring is full; start the owner"
     )]
     NoKey,
+    /// The job would be evicted from every known archive of its channel before it is due.
+    #[error(
+        "the job is due in {} s, but the archives keep this channel for only {} s: raise their age limit", .delay.as_secs(), .limit.as_secs()
+    )]
+    #[non_exhaustive]
+    DueTooLate {
+        /// The time until the job is due.
+        delay: std::time::Duration,
+        /// The longest age limit among the archives.
+        limit: std::time::Duration,
+    },
 }
 
 /// Why a message is not known to be committed.

@@ -213,6 +213,13 @@ pub struct StoreStatus {
     /// How long the store has been catching up with the other live archives; zero if it has every message
     /// that they listed.
     pub lag: Duration,
+    /// Whether an archive has copied the other live archives once since the join, or has found no member. Until then,
+    /// it may lack what they hold, and none of them should be stopped.
+    pub is_caught_up: bool,
+    /// The number of messages that an archive has fetched in its first copy of each other archive.
+    pub copied_messages: u64,
+    /// The number of messages that it has yet to copy, as far as the other archives have listed them.
+    pub missing_messages: u64,
 }
 
 /// The metrics of a node's store, in [`MeshStats`](crate::MeshStats). [`StoreStatus`] has the details.

@@ -280,8 +280,9 @@ async fn archive_recovers_the_message_of_a_publisher_that_left_long_before_its_d
     let bob = member("bob").resolver(at(&ann)).await.unwrap();
     within(bob.wait_online()).await.unwrap();
     disk.set_full(true);
-    within(bob.channel("a").publish("late").await.unwrap().committed()).await.unwrap();
-    bob.leave().await;
+    bob.channel("a").publish("late").await.unwrap();
+    // The only custodian has the message in memory, and does not confirm it.
+    assert_eq!(bob.leave_within(Duration::from_secs(5)).await.unwrap_err().uncommitted, 1);
     tokio::time::sleep(Duration::from_mins(20)).await;
     disk.set_full(false);
     tokio::time::sleep(Duration::from_secs(10)).await;

@@ -151,7 +151,9 @@ async fn history_is_complete_if_the_first_neighbor_joined_late() {
 }
 
 /// Returns the first item in the history of a newcomer that is `distance` away from all members that have it.
-async fn first_item_from_distant_members(distance: Duration) -> Incoming {
+///
+/// With `is_cut_off`, its only neighbor loses contact with them too.
+async fn first_item_from_distant_members(distance: Duration, is_cut_off: bool) -> Incoming {
     let delay = move |from: std::net::SocketAddr, to: std::net::SocketAddr| {
         let hosts = [from, to].map(|address| address.ip().to_string());
         let has = |host: &str| hosts.iter().any(|other| other == host);
@@ -163,19 +165,24 @@ async fn first_item_from_distant_members(distance: Duration) -> Incoming {
     let seed = join_late(simulated(&network, 3)).await;
     within(seed.wait_members()).await.unwrap();
     let newcomer = join_late(simulated(&network, 4)).await;
+    if is_cut_off {
+        network.partition([seed.local_address(), newcomer.local_address()]);
+    }
     let mut inbox = within(newcomer.channel("log").subscribe().history(History::Last(5))).await.unwrap();
     tokio::time::timeout(Duration::from_secs(60), inbox.next()).await.unwrap().unwrap()
 }
 
 #[tokio::test(start_paused = true)]
-async fn history_waits_for_a_slow_member_that_joined_before_all_custodians() {
-    let item = first_item_from_distant_members(Duration::from_millis(700)).await;
-    assert!(matches!(&item, Incoming::Message(message) if message.text() == "0"), "{item:?}");
+async fn history_comes_from_a_slow_or_unreachable_member_that_joined_before_all_custodians() {
+    for distance in [Duration::from_millis(700), Duration::from_secs(3600)] {
+        let item = first_item_from_distant_members(distance, false).await;
+        assert!(matches!(&item, Incoming::Message(message) if message.text() == "0"), "{item:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn history_is_reported_as_incomplete_if_no_older_member_answers() {
-    let item = first_item_from_distant_members(Duration::from_secs(3600)).await;
+    let item = first_item_from_distant_members(Duration::from_secs(3600), true).await;
     assert!(matches!(item, Incoming::Incomplete(_)), "{item:?}");
 }
 

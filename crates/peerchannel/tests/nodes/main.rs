@@ -2,12 +2,14 @@
 //! simulated network.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "helpers of tests")]
 
+mod absences;
 mod backpressure;
 mod certificates;
 mod chat;
 #[cfg(all(feature = "json", feature = "cbor"))]
 mod codecs;
 mod common;
+mod copies;
 mod diagnostics;
 mod durable;
 mod epochs;
@@ -32,6 +34,7 @@ mod resolvers;
 mod seeded;
 mod selective;
 mod shutdown;
+mod site;
 mod spellings;
 mod standalone;
 mod streams;

@@ -162,6 +162,7 @@ impl Channel {
         attributes: Attributes,
         payload: Bytes,
     ) -> Result<Published, PublishError> {
+        self.check_due(&payload, &attributes)?;
         if key.is_empty() {
             let accepted =
                 self.submit(payload, PublishLane::Reliable { key, attributes }, WhenBusy::Wait).await?;
@@ -200,6 +201,7 @@ impl Channel {
 
     pub(super) fn publish_unsent_now(&self, message: Unsent) -> Result<Option<Published>, PublishError> {
         let channel = self.check_publish(&message.payload)?;
+        self.check_due(&message.payload, &message.attributes)?;
         if self.driver.parts().path().has_outbox() {
             return Ok(None);
         }
@@ -384,5 +386,20 @@ impl Channel {
             return Err(PublishError::Reentrant);
         }
         Ok(channel)
+    }
+
+    /// Refuses a job that every archive of the channel would evict before it is due.
+    fn check_due(&self, payload: &Bytes, attributes: &Attributes) -> Result<(), PublishError> {
+        let Some(due_ms) = attributes.headers.get(super::DUE_HEADER).and_then(|due| due.parse::<u64>().ok())
+        else {
+            return Ok(());
+        };
+        let channel = self.check_publish(payload)?;
+        let host = self.driver.host();
+        let delay = Duration::from_millis(due_ms.saturating_sub(host.registry().clock().now_ms()));
+        match host.members().age_limit(channel) {
+            Some(limit) if delay >= limit => Err(PublishError::DueTooLate { delay, limit }),
+            _ => Ok(()),
+        }
     }
 }

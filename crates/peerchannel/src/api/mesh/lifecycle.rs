@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use peerchannel_runtime::time::timeout;
+use peerchannel_wire::NodeId;
 
 use super::Mesh;
 use crate::driver::Command;
-use crate::host::MemberSource;
+use crate::host::{Host, MemberSource};
+use crate::replay;
 use crate::types::{LeaveError, Left};
 
 /// How long leaving waits for the renewal of a certificate. It allows for a dial and a few round trips.
@@ -48,8 +50,9 @@ impl Mesh {
     /// member that takes over its messages. These are its own messages and those that it holds as a custodian
     /// for other publishers. [`events`](Self::events) reports the messages that no custodian took.
     ///
-    /// An enrolled member may take up to 2 s longer to renew an overdue certificate, and as long to pass on the keys
-    /// of sealed channels.
+    /// In a mesh without an archive, the oldest member takes up to `leave_timeout` longer, for a neighbor to copy the
+    /// messages and values from before its own join. An enrolled member may take up to 2 s longer to renew an
+    /// overdue certificate, and as long to pass on the keys of sealed channels.
     ///
     /// Leaving ends every handle, channel and subscription. Leaving twice is harmless. Dropping the future
     /// does not cancel leaving.
@@ -76,8 +79,12 @@ impl Mesh {
             let sealing = member.and(self.driver.parts().sealing()).cloned();
             let roster =
                 member.and(self.driver.parts().roster()).filter(|roster| roster.has_added()).cloned();
-            let is_immediate = renewal.is_none() && sealing.is_none() && roster.is_none();
+            let heir = replay::heir(driver.host());
+            let is_immediate = renewal.is_none() && sealing.is_none() && roster.is_none() && heir.is_none();
             let leave = async move {
+                if let Some(heir) = heir {
+                    hand_over_retention(driver.host(), heir, limit).await;
+                }
                 if let Some(renewal) = renewal {
                     let _ = timeout(RENEWAL_WAIT, renewal).await;
                 }
@@ -92,7 +99,7 @@ impl Mesh {
             if is_immediate {
                 leave.await;
             } else {
-                tokio::spawn(leave);
+                self.driver.spawn(leave);
             }
             self.driver.stopped().await;
         })
@@ -190,5 +197,19 @@ impl Mesh {
         self.driver.command(Command::RenewEpoch).await?;
         epochs.changed().await.map_err(|_| Left)?;
         Ok(self.epoch())
+    }
+}
+
+/// Waits for `heir` to copy what only this node retains, and warns if that takes longer than a leave may.
+async fn hand_over_retention(host: &Host, heir: NodeId, limit: Option<Duration>) {
+    let limit = limit.unwrap_or(host.config().leave_timeout);
+    match timeout(limit, replay::hand_over(host, heir)).await {
+        Ok(Ok(())) => {}
+        // The neighbor is leaving too, or of a release that cannot copy.
+        Ok(Err(error)) => tracing::debug!(%error, "a neighbor has not copied the retained messages"),
+        Err(_) => tracing::warn!(
+            "no member has confirmed a copy of the oldest retained messages and values, which may now be lost: \
+             run an archive, or give a new member time to copy them"
+        ),
     }
 }

@@ -7,6 +7,7 @@ use super::Mesh;
 use crate::api::Inspector;
 use crate::archive::LocalStore;
 use crate::driver::Command;
+use crate::host::Archives;
 use crate::replay::{list_channels, purged};
 use crate::types::{ChannelList, Gap, Left, MeshStats, NetworkReport, Status};
 
@@ -124,6 +125,16 @@ impl Mesh {
     #[must_use]
     pub fn store_status(&self) -> Option<crate::types::StoreStatus> {
         self.driver.parts().store().map(LocalStore::status)
+    }
+
+    /// Returns whether this node is an archive that holds messages of which no other running archive has a complete
+    /// copy. They are unavailable while it is stopped, and lost with its folder.
+    #[must_use]
+    pub fn has_only_copy(&self) -> bool {
+        // Without a neighbor, this node cannot tell which members have failed.
+        let archives =
+            if self.is_online() { self.driver.host().members().archives() } else { Archives::default() };
+        self.driver.parts().store().is_some_and(|store| store.has_only_copy(&archives))
     }
 
     /// Sets or renews the holds of this node's store, if it has one. For the MQTT listener.

@@ -91,7 +91,7 @@ async fn the_outbox_keeps_a_message_until_the_archive_has_synced_it() {
     let online = join_via(&archive, sensor(&mut world, &outbox)).await;
     sleep(Duration::from_secs(1)).await;
     disk.fail_after(0);
-    within(online.channel("c").publish("0").await.unwrap().committed()).await.unwrap();
+    online.channel("c").publish("0").await.unwrap();
     sleep(Duration::from_secs(5)).await;
     let (disk, outbox) = (crash(&world, archive, &disk), crash(&world, online, &outbox));
 
@@ -150,7 +150,7 @@ async fn outbox_keeps_a_message_without_redelivering_it_while_the_archive_is_ful
     let first = join_via(&archive, sensor(&mut world, &outbox)).await;
     sleep(Duration::from_secs(1)).await;
     disk.set_full(true);
-    within(first.channel("c").publish("0").await.unwrap().committed()).await.unwrap();
+    first.channel("c").publish("0").await.unwrap();
     first.leave().await;
     for (is_full, kept) in [(true, 1), (false, 0)] {
         disk.set_full(is_full);
@@ -329,7 +329,7 @@ async fn outbox_without_its_archive(world: &mut World) -> (SimulatedDisk, Simula
     let first = join_via(&archive, sensor(world, &outbox)).await;
     sleep(Duration::from_secs(1)).await;
     disk.fail_after(0);
-    within(first.channel("c").publish("0").await.unwrap().committed()).await.unwrap();
+    first.channel("c").publish("0").await.unwrap();
     sleep(Duration::from_secs(1)).await;
     let (disk, outbox) = (crash(world, archive, &disk), crash(world, first, &outbox));
     let offline = sensor(world, &outbox).await.unwrap();

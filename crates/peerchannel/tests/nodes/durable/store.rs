@@ -48,6 +48,8 @@ async fn archive_batches_its_disk_syncs_unless_a_publisher_waits_for_a_receipt()
     let mut world = World::new();
     let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
     let ann = join_via(&archive, world.join("ann")).await;
+    // The only custodian would have to sync each message before it confirms it.
+    let _custodian = join_via(&archive, world.join("bob").role(peerchannel::Role::Custodian)).await;
     // A new archive first copies what its neighbors retain.
     sleep(Duration::from_secs(60)).await;
     let before = syncs(&archive);

@@ -6,6 +6,7 @@ mod calendar;
 mod consumers;
 mod durable;
 mod lines;
+mod month;
 #[path = "../../../../mqtt/tests/broker/client.rs"]
 mod mqtt_client;
 mod oracle;
@@ -58,7 +59,19 @@ fn same_seed_produces_an_identical_run() {
     Runs::new("same_seed_produces_an_identical_run", durable::run).check_replay(1);
 }
 
+#[test]
+#[ignore = "slow"]
+fn month_of_single_failures_loses_nothing_and_reports_nothing() {
+    Runs::new("month_of_single_failures_loses_nothing_and_reports_nothing", month::run).check(0..4);
+}
+
 mod full {
+    #[test]
+    #[ignore = "large"]
+    fn same_seed_produces_an_identical_month() {
+        super::Runs::new("full::same_seed_produces_an_identical_month", super::month::run).check_replay(1);
+    }
+
     #[test]
     #[ignore = "large"]
     fn stored_messages_survive_more_schedules() {

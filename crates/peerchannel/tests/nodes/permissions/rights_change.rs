@@ -148,8 +148,35 @@ async fn link_that_is_still_opening_outlasts_the_rejection_of_the_old_certificat
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
+async fn member_that_was_away_for_long_gets_a_report_for_the_old_messages_of_an_expelled_one() {
+    for is_running in [true, false] {
+        let mut plant = plant(false).await;
+        let sensor = plant.member("sensor", "publish:a").await;
+        let display = plant.member("display", "read:a").await;
+        let _other = plant.member("other", "read:b").await;
+        let mut inbox = display.channel("a").subscribe();
+        plant.world.network.partition([display.local_address()]);
+        wait(15).await;
+        sensor.channel("a").publish("missed").await.unwrap().committed().await.unwrap();
+        if is_running {
+            sensor.renew_epoch().await.unwrap();
+        } else {
+            sensor.leave().await;
+        }
+        wait(4000).await;
+        plant.owner.expel("sensor").await.unwrap();
+        wait(60).await;
+        plant.world.network.partition([]);
+        wait(300).await;
+        let items = items(&mut inbox).await;
+        assert!(items.len() == 1 && items[0] != "missed", "{is_running}: {items:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn member_that_was_away_gets_a_report_for_messages_whose_certificate_has_been_replaced() {
-    for away_seconds in [15, 25, 60, 100] {
+    for away_seconds in [15, 25, 60, 100, 4000] {
         let mut plant = plant(false).await;
         let sensor = plant.member("sensor", "publish:a").await;
         let display = plant.member("display", "read:a").await;
@@ -251,6 +278,54 @@ async fn history_keeps_the_messages_from_before_and_after_a_change() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn pattern_cursor_gets_what_was_stored_while_a_right_was_taken() {
+    let mut plant = Plant::new().await;
+    let _archive = start_archive(&mut plant).await;
+    let desk = plant.member("desk", "read:s/#").await;
+    let mut inbox = desk.subscribe_matching("s/#").unwrap().history(History::Last(10)).await.unwrap();
+    plant.owner.set_rights("desk", &rights("read:s/a")).await.unwrap();
+    wait(5).await;
+    for channel in ["s/b", "s/a"] {
+        let sensor = plant.member(channel, "publish:s/#").await;
+        sensor.channel(channel).publish(channel).await.unwrap().stored(1).await.unwrap();
+        sensor.leave().await;
+    }
+    wait(60).await;
+    assert_eq!(items(&mut inbox).await, ["s/a"]);
+    let cursor = peerchannel::Cursor::from_bytes(&inbox.cursor().unwrap().to_bytes()).unwrap();
+
+    plant.owner.set_rights("desk", &rights("read:s/#")).await.unwrap();
+    wait(60).await;
+    assert_eq!(items(&mut inbox).await, ["s/b"]);
+    let mut resumed = desk.subscribe_matching("s/#").unwrap().history(History::From(cursor)).await.unwrap();
+    assert_eq!(items(&mut resumed).await, ["s/b"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn worker_that_may_not_read_retried_dead_letters_does_not_claim_to_have_caught_up() {
+    let mut plant = Plant::new().await;
+    let _archive = start_archive(&mut plant).await;
+    let worker_rights = MemberRole::Worker.add_to(&rights("read:orders")).unwrap();
+    let worker = plant.member("worker", &worker_rights.to_string()).await;
+    let group = || Group::new(&worker, "billing").channel("orders").until_caught_up();
+    plant.owner.channel("orders").publish("job").await.unwrap().stored(1).await.unwrap();
+    let mut consumer = group().join().unwrap();
+    within(consumer.next_job()).await.unwrap().reject("no stock");
+    within(consumer.close()).await.unwrap();
+    let admin = Group::new(&plant.owner, "billing").admin().await.unwrap();
+    assert_eq!(admin.retry_dead_letters(peerchannel_work::Letters::All).await.unwrap().count, 1);
+
+    let mut consumer = group().join().unwrap();
+    let mut warnings = Vec::new();
+    while let Some(event) = within(consumer.next()).await {
+        warnings.push(event.to_string());
+    }
+    assert!(warnings.iter().any(|warning| warning.contains("read:$dead/billing")), "{warnings:?}");
+    assert!(within(consumer.close()).await.is_err());
+    assert_eq!(admin.dead_letters(10).await.unwrap().total, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn history_from_memory_loses_only_the_channel_that_was_taken_away() {
     let mut plant = Plant::new().await;
     let sensor = plant.member("sensor", "publish:s/#").await;
@@ -263,6 +338,27 @@ async fn history_from_memory_loses_only_the_channel_that_was_taken_away() {
     let mut history = reader.subscribe_matching("s/#").unwrap().history(History::Last(10)).await.unwrap();
     let read = items(&mut history).await;
     assert!(read.len() == 2 && read.contains(&"s/kept".to_owned()), "{read:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_from_memory_has_the_messages_of_a_stopped_member_in_the_channels_that_it_keeps() {
+    for (new_rights, kept) in [("publish:#", 2), ("publish:s/kept", 1)] {
+        let mut plant = Plant::new().await;
+        let sensor = plant.member("sensor", "publish:s/#").await;
+        let _other = plant.member("other", "read:b").await;
+        for channel in ["s/old", "s/kept"] {
+            sensor.channel(channel).publish(channel).await.unwrap().committed().await.unwrap();
+        }
+        sensor.leave().await;
+        plant.owner.set_rights("sensor", &rights(new_rights)).await.unwrap();
+        wait(5).await;
+        let reader = plant.member("reader", "read:#").await;
+        let mut history = reader.subscribe_matching("s/#").unwrap().history(History::Last(10)).await.unwrap();
+        wait(30).await;
+        let read = items(&mut history).await;
+        let messages = read.iter().filter(|item| ["s/old", "s/kept"].contains(&item.as_str())).count();
+        assert!(read.len() == 2 && messages == kept && read.contains(&"s/kept".to_owned()), "{read:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,80 @@
+//! The ranking of members by the time of their join, which decides who keeps the oldest messages. No I/O.
+
+use peerchannel_mesh::Node;
+use peerchannel_wire::{ChannelPattern, Epoch, MemberRecord, MemberStatus, NodeId, Right, Tier};
+
+/// Number of members that hold everything that the mesh retains. Two survive any single failure.
+const KEEPERS: usize = 2;
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) enum Seniority {
+    /// This node is one of the [`KEEPERS`] oldest members that may copy every channel.
+    Keeper {
+        /// The oldest members that receive every channel and joined before this node.
+        elders: Vec<NodeId>,
+    },
+    #[default]
+    Junior,
+}
+
+impl Seniority {
+    pub(super) fn of(core: &Node) -> Self {
+        let Some(own) = core.own_record().filter(|own| can_keep(own)) else { return Self::Junior };
+        let mut keepers = 0;
+        let mut elders = Vec::new();
+        for record in older_than(core, own) {
+            keepers += usize::from(can_keep(record));
+            if keepers == KEEPERS {
+                return Self::Junior;
+            }
+            elders.push(age_rank(record));
+        }
+        elders.sort_unstable();
+        Self::Keeper { elders: elders.into_iter().take(KEEPERS).map(|(_, node)| node).collect() }
+    }
+}
+
+/// Returns the oldest neighbor that can take over this node's retention, unless an older member has all of it.
+pub(super) fn heir(core: &Node) -> Option<NodeId> {
+    let own = core.own_record().filter(|own| is_full(own))?;
+    if older_than(core, own).next().is_some() {
+        return None;
+    }
+    let heirs = custodian_neighbors(core).filter(|record| can_keep(record));
+    heirs.map(age_rank).min().map(|(_, node)| node)
+}
+
+/// Returns the oldest custodian neighbor that this node trusts with an answer from `tier`.
+pub(super) fn gateway(core: &Node, tier: Tier) -> Option<NodeId> {
+    let is_trusted = |record: &&MemberRecord| tier == Tier::Memory || record.rights().holds(&Right::Archive);
+    custodian_neighbors(core).filter(is_trusted).map(age_rank).min().map(|(_, node)| node)
+}
+
+fn custodian_neighbors(core: &Node) -> impl Iterator<Item = &MemberRecord> {
+    let custodians = core.neighbors().filter(|neighbor| core.is_custodian_neighbor(neighbor.node));
+    custodians.filter_map(|neighbor| core.record_of(neighbor.node))
+}
+
+/// Iterates over the running members that receive every channel, and joined before `own`.
+fn older_than<'a>(core: &'a Node, own: &MemberRecord) -> impl Iterator<Item = &'a MemberRecord> {
+    let rank = age_rank(own);
+    let is_running = |record: &&MemberRecord| {
+        core.member(record.facts().node).is_some_and(|it| it.status == MemberStatus::Alive && !it.suspended)
+    };
+    core.records().filter(move |record| age_rank(record) < rank && is_full(record)).filter(is_running)
+}
+
+fn age_rank(record: &MemberRecord) -> (Epoch, NodeId) {
+    (record.facts().epoch, record.facts().node)
+}
+
+fn is_full(record: &MemberRecord) -> bool {
+    !record.is_selective() && !record.is_intermittent()
+}
+
+/// Returns whether a member receives every channel, and may also read it from another member.
+fn can_keep(record: &MemberRecord) -> bool {
+    let rights = record.rights();
+    let reads_all = || "#".parse::<ChannelPattern>().is_ok_and(|all| rights.holds(&Right::Read(all)));
+    is_full(record) && (rights.holds(&Right::Archive) || reads_all())
+}

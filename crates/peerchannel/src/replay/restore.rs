@@ -1,0 +1,142 @@
+//! Restoring the copies of retained messages and values in a mesh without an archive (docs/protocol.md section 9.8).
+//!
+//! A member retains only what was published after its join, so the oldest member has the only copy of the oldest
+//! messages. The second oldest therefore copies them, and so does a neighbor before the oldest leaves.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerchannel_catchup::Source;
+use peerchannel_runtime::time::{sleep, timeout};
+use peerchannel_wire::limits::{REPLAY_RANGES_MAX, WIDE_CURSOR_STREAMS_MAX};
+use peerchannel_wire::{Channels, NodeId, ReplayQuery, ReplayReply, ReplayRequest, StreamRange, Tier};
+
+use super::session::{FrameReader, SessionError, connect};
+use super::source::{Reading, SEARCH_MAX};
+use super::values::{Value, learn_with};
+use super::verify::Verifier;
+use crate::host::{Archives, Host, Seniority};
+use crate::types::StreamError;
+
+/// Uptime before a member copies, so that a short-lived reader does not (a guess).
+const SETTLED_AFTER: Duration = Duration::from_secs(10);
+
+/// Minimum interval between two looks at the member table.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Delay before a copy that has failed is continued.
+const RETRY: Duration = Duration::from_secs(10);
+
+/// Copies from the older members whenever this node is one of the two oldest.
+pub(crate) async fn keep_second_copy(host: Arc<Host>) {
+    let mut members = host.watches().members();
+    let mut copied = Vec::new();
+    sleep(SETTLED_AFTER).await;
+    while host.settled().await.is_ok() {
+        members.mark_unchanged();
+        let elders = match host.members().seniority() {
+            Seniority::Keeper { elders } if !is_all_archived(&host) => elders,
+            _ => Vec::new(),
+        };
+        copied.retain(|elder| elders.contains(elder));
+        for elder in &elders {
+            if copied.contains(elder) {
+                continue;
+            }
+            match restore(&host, *elder).await {
+                Ok(()) => copied.push(*elder),
+                // Release 0.1.0 serves no sessions.
+                Err(SessionError::Stream(StreamError::NotTaken | StreamError::Unsupported)) => {
+                    copied.push(*elder)
+                }
+                Err(error) => {
+                    tracing::debug!(node = %elder.short(), %error, "retained messages were not copied")
+                }
+            }
+        }
+        if copied.len() < elders.len() {
+            let _ = timeout(RETRY, members.changed()).await;
+        } else if members.changed().await.is_err() {
+            return;
+        }
+        sleep(LOOK_INTERVAL).await;
+    }
+}
+
+/// Returns the neighbor that must copy this node's retention before it leaves, if this node is the oldest member.
+pub(crate) fn heir(host: &Host) -> Option<NodeId> {
+    let heir = host.members().heir()?;
+    let has_messages = host.memory().is_ok_and(|memory| !memory.is_empty());
+    (has_messages && !is_all_archived(host)).then_some(heir)
+}
+
+/// Has `heir` copy what this node retains.
+pub(crate) async fn hand_over(host: &Host, heir: NodeId) -> Result<(), SessionError> {
+    let stream = connect(host, heir, &ReplayRequest::TakeOver).await?;
+    match FrameReader::of_replies(stream).reply(SEARCH_MAX, SEARCH_MAX).await? {
+        ReplayReply::End(_) => Ok(()),
+        _ => Err(SessionError::Violation("a frame out of turn")),
+    }
+}
+
+/// Copies the values that `member` retains, and its messages from before this node's join.
+pub(crate) async fn restore(host: &Arc<Host>, member: NodeId) -> Result<(), SessionError> {
+    let source = Source::memory(Some(member));
+    let archives = host.members().archives();
+    let query = ReplayQuery::new(Channels::All);
+    let is_wanted = |value: &Value| !is_archived(host, &archives, &Channels::One(value.key.0.clone()));
+    learn_with(host, source, query.clone(), None, is_wanted, Verifier::for_memory()).await?;
+
+    let mut listing = Reading::open(host, source, ReplayRequest::List(Tier::Memory, query)).await?;
+    let mut missing = Vec::new();
+    while missing.len() < WIDE_CURSOR_STREAMS_MAX {
+        match listing.next().await? {
+            ReplayReply::Listed(listed)
+                if is_archived(host, &archives, &Channels::One(listed.stream.channel.clone())) => {}
+            ReplayReply::Listed(listed) => missing.extend(host.memory()?.lacking_history(&listed)),
+            ReplayReply::Evicted(_) => {}
+            ReplayReply::End(_) => break,
+            _ => return Err(SessionError::Violation("a frame that was not asked for")),
+        }
+    }
+    for ranges in missing.chunks(REPLAY_RANGES_MAX) {
+        read(host, source, ranges).await?;
+    }
+    Ok(())
+}
+
+async fn read(host: &Arc<Host>, source: Source, ranges: &[StreamRange]) -> Result<(), SessionError> {
+    let mut reading = Reading::open(host, source, ReplayRequest::Read(Tier::Memory, ranges.to_vec())).await?;
+    let streams: BTreeSet<_> = ranges.iter().map(StreamRange::stream).collect();
+    let mut verifier = Verifier::for_memory();
+    // A source must not keep this node reading without end.
+    let mut room = 2 * host.config().retention_bytes;
+    loop {
+        let (publisher, frame) = reading.next_with_publisher().await?;
+        if let Some(publisher) = publisher {
+            verifier.learn(host, source, publisher)?;
+        }
+        let logged = match frame {
+            ReplayReply::Batch(logged) if streams.contains(&logged.stream) => logged,
+            ReplayReply::End(_) => return Ok(()),
+            _ => return Err(SessionError::Violation("a frame that was not asked for")),
+        };
+        let checked = verifier.check(host, source, &logged)?;
+        if checked.propagates() {
+            host.memory()?.restore(&logged, checked.publisher.as_ref());
+        }
+        let Some(rest) = room.checked_sub(logged.batch.memory_bytes()) else { return Ok(()) };
+        room = rest;
+    }
+}
+
+fn is_all_archived(host: &Host) -> bool {
+    is_archived(host, &host.members().archives(), &Channels::All)
+}
+
+/// Returns whether this node or a live archive stores all of `channels`.
+fn is_archived(host: &Host, archives: &Archives, channels: &Channels) -> bool {
+    let declared = archives.live(channels).filter_map(|archive| archive.declared_channels()).flatten();
+    host.archived().chain(declared).any(|kept| kept.covers(channels))
+}
