@@ -3,7 +3,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use peerchannel::Mesh;
+use peerchannel::{Mesh, StoreStatus};
 use tokio::time::timeout;
 
 pub(crate) const LIVENESS_PATH: &str = "/livez";
@@ -75,16 +75,25 @@ async fn liveness_of(mesh: &Mesh) -> Result<(), &'static str> {
 }
 
 /// Fails with the reason if clients should go elsewhere.
-pub(crate) async fn readiness() -> Result<(), &'static str> {
+pub(crate) async fn readiness() -> Result<(), String> {
     let State { phase, mesh, needs_store } = state().clone();
-    let is_store_failing =
-        mesh.and_then(|mesh| mesh.store_status()).is_some_and(|store| store.failure.is_some());
-    match phase {
-        Phase::Starting => Err("starting"),
-        Phase::Serving if needs_store && is_store_failing => Err("the store cannot be written"),
-        Phase::Serving => liveness().await,
-        Phase::Stopping => Err("stopping"),
+    match (phase, mesh.and_then(|mesh| mesh.store_status())) {
+        (Phase::Starting, _) => Err("starting".to_owned()),
+        (Phase::Stopping, _) => Err("stopping".to_owned()),
+        (_, Some(store)) if needs_store && store.failure.is_some() => {
+            Err("the store cannot be written".to_owned())
+        }
+        (_, Some(store)) if !store.is_caught_up => Err(copy_progress(&store)),
+        _ => liveness().await.map_err(str::to_owned),
     }
+}
+
+/// Describes how far an archive is with its first copy of the others.
+pub(crate) fn copy_progress(store: &StoreStatus) -> String {
+    format!(
+        "catching up with the other archives: {} messages copied, {} known to be missing",
+        store.copied_messages, store.missing_messages
+    )
 }
 
 /// Does nothing unless systemd has started the process with `Type=notify`.

@@ -84,14 +84,14 @@ fn serve(address: SocketAddr) -> Result<(), Failure> {
 }
 
 async fn answer(request: Request<Incoming>, registry: &Registry) -> Response {
-    let verdict = |health: Result<(), &str>| match health {
+    let verdict = |health: Result<(), String>| match health {
         Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
     };
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let (status, text) = match request.uri().path() {
         "/metrics" if is_read => (StatusCode::OK, registry.text()),
-        LIVENESS_PATH if is_read => verdict(health::liveness().await),
+        LIVENESS_PATH if is_read => verdict(health::liveness().await.map_err(str::to_owned)),
         READINESS_PATH if is_read => verdict(health::readiness().await),
         _ => (StatusCode::NOT_FOUND, "GET /metrics\n".to_owned()),
     };

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use peerchannel::security::MemberRole;
 use peerchannel::{ChannelName, Channels, Mesh};
-use peerchannel_work::{Consumer, ConsumerEvent, GroupError};
+use peerchannel_work::{Consumer, ConsumerEvent, GroupError, GroupStatus};
 use tokio::task::JoinSet;
 
 use self::archive_mark::ArchiveMark;
@@ -37,6 +37,9 @@ const ALONE_AFTER: Duration = Duration::from_secs(3);
 
 /// How long a worker whose group has used an archive waits for one to appear among the members (a guess).
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+const ARCHIVE_REPLACED: &str = "the group's archive was replaced by one without its progress, so unfinished jobs may be \
+                                missing: start the old one too, if its folder still exists";
 
 const STRANDED_OUTBOX: &str =
     "messages in the store's outbox become jobs only once another member is running";
@@ -71,14 +74,23 @@ pub(super) async fn run(args: ConsumeArgs, settings: &Settings, mut stop: Stop) 
     })
     .await;
     let mark = ArchiveMark::of(&mesh, &complete, &group);
+    let mut is_replaced = false;
+    let preparing = async {
+        prepare(&mesh, &group, &mark).await?;
+        is_replaced = has_lost_archives(&mesh, &group, &mark).await;
+        Ok(())
+    };
     let ready = tokio::select! {
-        ready = prepare(&mesh, &group, &mark) => ready,
+        ready = preparing => ready,
         failure = &mut watching => Err(failure),
         () = stop.requested() => interrupted(),
     };
     if ready.is_err() {
         session::leave(&mesh).await;
         return ready;
+    }
+    if is_replaced {
+        tell(&format!("warning: {ARCHIVE_REPLACED}"));
     }
     let consumer = match group.join(&mesh) {
         Ok(consumer) => consumer,
@@ -108,12 +120,15 @@ pub(super) async fn run(args: ConsumeArgs, settings: &Settings, mut stop: Stop) 
         never = advise(&mesh, &group, &mark) => match never {},
     };
     if mesh.has_archive_for(&group.channels) {
-        mark.set();
+        mark.set(&mesh).await;
     }
     let has_caught_up = group.until_caught_up && ended.is_ok();
     let stats = worker.consumer.stats();
     let has_run_jobs = stats.acknowledged > 0 || stats.failed > 0;
     let mut finished = worker.finish().await;
+    if is_replaced && finished.is_ok() {
+        finished = Err(Failure::runtime(ARCHIVE_REPLACED));
+    }
     if has_caught_up && finished.is_ok() && has_stranded_outbox(&mesh).await {
         finished = Err(Failure::runtime(format!("did not catch up: {STRANDED_OUTBOX}")));
     }
@@ -169,6 +184,17 @@ async fn prepare(mesh: &Mesh, group: &GroupOptions, mark: &ArchiveMark) -> Resul
     Ok(())
 }
 
+/// Returns whether the group's archives were replaced by ones that have not copied its progress, nor then its jobs.
+async fn has_lost_archives(mesh: &Mesh, group: &GroupOptions, mark: &ArchiveMark) -> bool {
+    if mark.check_unset().is_ok() {
+        return false;
+    }
+    let _ = tokio::time::timeout(ALONE_AFTER, mesh.wait_members()).await;
+    let is_own = |status: &GroupStatus| status.name == group.name && status.channel == group.selection();
+    mark.has_only_other_archives(mesh).await
+        && peerchannel_work::groups(mesh, 0).await.is_ok_and(|groups| !groups.iter().any(is_own))
+}
+
 fn group_options(args: &ConsumeArgs) -> Result<GroupOptions, Failure> {
     let channels = match (&args.pattern, args.channel.as_deref().unwrap_or_default()) {
         (Some(pattern), _) => Channels::Matching(selected_pattern(pattern)),
@@ -211,7 +237,7 @@ async fn advise(mesh: &Mesh, group: &GroupOptions, mark: &ArchiveMark) -> std::c
             return;
         }
         if mesh.has_archive_for(&group.channels) {
-            mark.set();
+            mark.set(mesh).await;
         } else {
             tell(
                 "note: no archive keeps this channel, so its messages exist only in the members' memory; the \

@@ -1,5 +1,6 @@
 //! `doctor`: diagnoses this machine and a mesh, and suggests fixes.
 
+mod archives;
 mod checks;
 mod mesh;
 mod network;

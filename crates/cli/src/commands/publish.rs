@@ -102,6 +102,13 @@ pub(super) async fn run(mut args: PublishArgs, settings: &Settings, mut stop: St
         unread::warn_if_piped();
     }
     session::await_rights(&mesh, |rights| rights.may_publish(&channel.normalized())).await;
+    if args.due.is_some() && !has_store {
+        // The archives' age limits are in the member table.
+        tokio::select! {
+            _ = timeout(args.timeout, mesh.wait_members()) => {}
+            () = stop.requested() => {}
+        }
+    }
     let channel = mesh.channel(channel.as_str());
     if args.background {
         channel.set_priority(Priority::Background).await?;
@@ -312,6 +319,17 @@ async fn publish_all(
     None
 }
 
+/// Asks the archives why they have not stored a message. One that is the only custodian acknowledges nothing meanwhile.
+async fn archive_failure(mesh: &Mesh, published: &Published) -> Option<String> {
+    if !mesh.has_archive_for(&peerchannel::channel::Channels::All) {
+        return None;
+    }
+    match published.stored_within(1, Duration::from_secs(2)).await {
+        Err(peerchannel::error::StoredError::TimedOut { failure, .. }) => failure,
+        _ => None,
+    }
+}
+
 fn unacknowledged(time_limit: Duration) -> String {
     format!(
         "no neighbor acknowledged them within {time_limit:?} (dashboards and other `publish` commands do not count)"
@@ -400,7 +418,10 @@ impl Ledger {
             None => match timeout(time_limit, published.committed()).await {
                 Ok(Ok(())) => Ok(()),
                 Ok(Err(error @ CommitError::Forbidden)) => Err(error.to_string()),
-                Ok(Err(_)) | Err(_) => Err(unacknowledged(time_limit)),
+                Ok(Err(_)) | Err(_) => match archive_failure(mesh, published).await {
+                    Some(failure) => Err(format!("the only archive cannot store the message: {failure}")),
+                    None => Err(unacknowledged(time_limit)),
+                },
             },
         }
     }

@@ -285,3 +285,42 @@ fn subscriber_that_starts_before_its_archive_succeeds_once_nothing_is_missing() 
     assert_eq!(subscriber.wait_end(ONLINE * 3).0.code(), Some(0), "{}", subscriber.stderr());
     assert_eq!(subscriber.all("message")[0]["payload"], "2");
 }
+
+#[test]
+#[ignore = "slow"]
+fn group_and_cursor_fail_if_their_only_archive_returns_empty() {
+    let place = Place::open();
+    let in_place = |at: &str, arguments: &str| {
+        let mut command = command(&place, at, &arguments.split(' ').collect::<Vec<_>>());
+        command.env("XDG_STATE_HOME", place.path("state"));
+        run(command, "job\n", ONLINE * 3)
+    };
+    let at = place.reserve_address();
+    let start = |folder| {
+        let mut command =
+            peerchannel(["archive", "m", "--store", folder, "--listen", &at, "--resolver", "none"]);
+        command.arg(place.credential()).current_dir(place.path(""));
+        let mut archive = Proc::start_unread(folder, command);
+        archive.expect_text();
+        archive.read();
+        archive
+    };
+    let publish = || succeeds(in_place(&at, "publish m -c orders --stored 1"));
+    let work = || in_place(&at, "consume m -c orders -g billing -x sort --until-caught-up");
+    let read = || in_place(&at, "subscribe m -c orders --history 9 --cursor place --until-caught-up");
+    let mut first = start("first");
+    publish();
+    succeeds(work());
+    succeeds(read());
+    publish();
+    first.terminate();
+    first.wait_end(ONLINE);
+    first.wait_stderr("no other running archive has all of these messages", ONLINE);
+
+    let _empty = start("empty");
+    publish();
+    work().expect(1, &["replaced by one without its progress"]);
+    read().expect(1, &["was replaced or restored"]);
+    succeeds(work());
+    succeeds(read());
+}

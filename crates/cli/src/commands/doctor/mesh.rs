@@ -6,7 +6,7 @@ use peerchannel::security::{RosterEntry, Standing};
 use peerchannel::{CertificateRefusal, Events, MemberStatus, Mesh, MeshEvent, NodeId, Refusal, ResolverInfo};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{Finding, network};
+use super::{Finding, archives, network};
 use crate::args::{MeshOptions, Settings, admits, duration_text};
 use crate::commands::roster;
 use crate::credential::member_file;
@@ -54,9 +54,16 @@ pub(super) async fn examine(
     let mut warnings = mesh.events();
     let all = async {
         let joined = check_join(&mesh, events, time_limit).await.into_iter().map(|finding| ("mesh", finding));
-        let (unreachable_nodes, network) =
-            tokio::join!(unreachable_nodes(&mesh, time_limit), network::examine(&mesh));
-        joined.chain(unreachable_nodes.map(|finding| ("mesh", finding))).chain(network).collect()
+        let (unreachable_nodes, network, archives) = tokio::join!(
+            unreachable_nodes(&mesh, time_limit),
+            network::examine(&mesh),
+            archives::examine(&mesh, time_limit)
+        );
+        joined
+            .chain(unreachable_nodes.map(|finding| ("mesh", finding)))
+            .chain(network)
+            .chain(archives)
+            .collect()
     };
     let mut findings: Vec<_> = tokio::select! {
         findings = all => findings,

@@ -19,6 +19,7 @@ use peerchannel::{
 use crate::args::selected_pattern;
 use crate::failure::Failure;
 use crate::losses::is_unanswered;
+use crate::output::tell;
 use crate::session;
 
 /// Where a selection without a saved cursor starts.
@@ -143,6 +144,21 @@ struct Selected {
     subscription: Subscription,
     /// Whether it has reported that an archive did not answer.
     was_unanswered: bool,
+    /// The selection, until its history has begun.
+    starting: Option<Selection>,
+}
+
+impl Selected {
+    /// Says at the start of a history if that reaches back further than the messages that are kept.
+    fn note_start(&mut self) {
+        if let Some(selection) = self.starting.take()
+            && self.subscription.has_evicted_history()
+        {
+            tell(&format!(
+                "note: the history of {selection} may be incomplete, because its oldest messages are no longer kept"
+            ));
+        }
+    }
 }
 
 impl Merged {
@@ -163,6 +179,7 @@ impl Merged {
             channels: selection.channels(),
             subscription,
             was_unanswered: false,
+            starting: Some(selection.clone()),
         });
         Ok(())
     }
@@ -193,6 +210,9 @@ impl Merged {
             } else {
                 pin!(subscription.next()).poll(context)
             };
+            if next.is_ready() {
+                self.subscriptions[index].note_start();
+            }
             match next {
                 Poll::Ready(Some(incoming)) => {
                     self.turn = index + 1;
