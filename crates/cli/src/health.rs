@@ -3,7 +3,8 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use peerchannel::{Mesh, StoreStatus};
+use peerchannel::Mesh;
+use peerchannel::store::StoreStatus;
 use tokio::time::timeout;
 
 pub(crate) const LIVENESS_PATH: &str = "/livez";

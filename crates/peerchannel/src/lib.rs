@@ -236,7 +236,7 @@ pub mod diagnostics {
     pub use peerchannel_mesh::{LinkLoss, NeighborLoss, Stats};
     pub use peerchannel_nat::{NatKind, Proxy, ProxyUrlError, UdpReach, WebSocketError};
     pub use peerchannel_transport::Path;
-    pub use peerchannel_wire::{ArchiveFailure, Diagnostics, DisconnectReason, LinkDiagnostics, PathKind};
+    pub use peerchannel_wire::{Diagnostics, DisconnectReason, LinkDiagnostics, PathKind};
 
     pub use crate::api::Inspector;
     pub use crate::types::{

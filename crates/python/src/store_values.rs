@@ -60,7 +60,8 @@ impl ToPython for StoreStatus {
                 failures: self.failures,
                 syncs: self.syncs,
                 sync_time: self.sync_time.as_secs_f64(),
-                lag: self.lag.as_secs_f64()
+                lag: self.lag.as_secs_f64(),
+                is_caught_up: self.is_caught_up
             }
         )
     }

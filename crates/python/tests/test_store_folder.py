@@ -32,6 +32,7 @@ def exported(folder, **options):
 
 def test_the_status_describes_the_store(archive, ann, path):
     eventually(lambda: archive.store_status().health.messages == 4)
+    eventually(lambda: archive.store_status().is_caught_up)
     status = archive.store_status()
     (rule,) = status.health.rules
     assert (rule.pattern, rule.max_bytes, rule.max_age) == ("s/#", 1 << 24, 3600)

@@ -321,7 +321,7 @@ async fn publish_all(
 
 /// Asks the archives why they have not stored a message. One that is the only custodian acknowledges nothing meanwhile.
 async fn archive_failure(mesh: &Mesh, published: &Published) -> Option<String> {
-    if !mesh.has_archive_for(&peerchannel::channel::Channels::All) {
+    if !mesh.has_archive_for(&Channels::All) {
         return None;
     }
     match published.stored_within(1, Duration::from_secs(2)).await {

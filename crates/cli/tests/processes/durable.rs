@@ -324,3 +324,20 @@ fn group_and_cursor_fail_if_their_only_archive_returns_empty() {
     succeeds(work());
     succeeds(read());
 }
+
+#[test]
+fn subscriber_is_told_that_the_archive_has_evicted_a_part_of_the_history() {
+    let place = Place::open();
+    let arguments = ["archive", "m", "--store", "archive", "--keep", "c,bytes=100kB"];
+    let mut archive = Proc::start_unread("archive", command(&place, NO_SEED, &arguments));
+    let line = BufReader::new(archive.take_stdout()).lines().next().unwrap().unwrap();
+    let at = line.rsplit(' ').next().unwrap();
+    let read = || ran(&place, at, "subscribe m -c c --history 99 --until-caught-up", "");
+    let publish = || succeeds(ran(&place, at, "publish m -c c --stored 1", &"x".repeat(40_000)));
+    publish();
+    let whole = read();
+    assert!(!whole.stderr.contains("no longer kept"), "{}", whole.stderr);
+
+    (0..3).for_each(|_| drop(publish()));
+    read().expect(0, &["its oldest messages are no longer kept"]);
+}

@@ -163,12 +163,20 @@ mod full_disk {
                 stop() {{ kill $pid; stopping=$pid; pid=; wait $stopping; }}
                 run; pc publish m --channel c --stored 1 first; stop
                 run; pc publish m --channel c --stored 1 second; fill
-                seq -f %100000g 20 | pc publish m --channel c
+                if seq -f %100000g 20 | pc publish m --channel c --timeout 5s; then exit 2; fi
+                if pc doctor m >&2; then exit 3; fi
                 echo "stopping on a full disk" >&2; stop
                 "#
             );
             let test = "last_member_fails_if_it_stops_with_messages_that_its_full_disk_refused";
             let Some(ran) = script(test, &steps) else { return };
+            ran.expect(
+                1,
+                &[
+                    "the only archive cannot store the message",
+                    "stores no messages, because its disk is full",
+                ],
+            );
             ran.expect(1, &["stopping on a full disk", "closed with unwritten messages"]);
         }
     }

@@ -89,10 +89,10 @@ impl<'a> Retention<'a> {
         self.store.has_room_for(origin)
     }
 
-    /// Returns whether nothing is retained.
-    #[must_use]
-    pub const fn is_empty(self) -> bool {
-        self.store.bytes() == 0
+    /// Iterates over the streams of all batches and values, with repetitions.
+    pub(crate) fn all_streams(self) -> impl Iterator<Item = &'a StreamId> {
+        let of_values = self.store.values.iter_from(Bound::Unbounded).map(|(_, stream, _)| stream);
+        self.store.rings.iter().map(|(stream, _)| stream).chain(of_values)
     }
 
     /// Returns the publish time of the newest message that was evicted from `channels`, in ms since 1970. If thousands

@@ -41,6 +41,7 @@ pub(super) struct ReadState<T> {
     registers: Option<(Registers, ToItem<T>)>,
     // A pending report, yielded before the next item.
     report: Option<T>,
+    has_evicted_history: bool,
 }
 
 /// Converts a loss report into an item. It is stored as a function pointer because only subscriptions to
@@ -64,6 +65,7 @@ impl ReadState<Incoming> {
             latest,
             registers,
             report: None,
+            has_evicted_history: false,
         }
     }
 
@@ -74,6 +76,10 @@ impl ReadState<Incoming> {
 }
 
 impl<T> ReadState<T> {
+    pub(super) const fn has_evicted_history(&self) -> bool {
+        self.has_evicted_history
+    }
+
     pub(super) const fn take_report(&mut self) -> Option<T> {
         self.report.take()
     }
@@ -87,6 +93,7 @@ impl<T> ReadState<T> {
         while let Some(prelude) = &mut self.prelude {
             match ready!(prelude.poll_next(context.as_deref_mut())) {
                 Next::Item(item) => return Poll::Ready(Some(item)),
+                Next::Evicted => self.has_evicted_history = true,
                 Next::Start(reader) => (self.reader, self.latest) = (Some(*reader), false),
                 Next::Checkpoint(checkpoint) => {
                     if let Some(reader) = &mut self.reader {

@@ -521,7 +521,7 @@ impl Subscribed<Incoming> {
     /// it may lack some. No gap reports those. The result is known once the history has yielded an item, or has ended.
     #[must_use]
     pub fn has_evicted_history(&self) -> bool {
-        self.receiver.has_evicted_history()
+        self.progress.as_ref().is_some_and(|progress| progress.has_evicted_history())
     }
 
     fn is_in_history(&self) -> bool {

@@ -81,6 +81,10 @@ impl Monitor {
         }
     }
 
+    pub(super) fn missing(&self) -> u64 {
+        self.lock().missing_messages
+    }
+
     pub(super) fn note_copied(&self, messages: u64) {
         let mut state = self.lock();
         state.copied_messages += messages;

@@ -134,7 +134,8 @@ pub(super) async fn from_archives(
         }
         if !failed {
             plan.on_round();
-            if first_copies.are_finished() {
+            // An archive that has failed during its copy may return with what is still missing.
+            if first_copies.are_finished() || monitor.missing() == 0 {
                 monitor.note_caught_up();
             }
         }

@@ -61,11 +61,6 @@ impl Inlet {
         self.echo.load(Ordering::Relaxed)
     }
 
-    /// See [`Subscription::has_evicted_history`](crate::Subscription::has_evicted_history).
-    pub(crate) fn set_history_evicted(&self, is_evicted: bool) {
-        self.queue.set_history_evicted(is_evicted);
-    }
-
     /// See [`Subscription::has_recovered`](crate::Subscription::has_recovered).
     pub(crate) fn set_recovered(&self, has_recovered: bool) {
         self.queue.set_recovered(has_recovered);

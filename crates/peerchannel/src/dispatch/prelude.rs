@@ -15,6 +15,8 @@ const STEPS_MAX: usize = 4;
 /// One step of a prelude.
 #[derive(Debug)]
 pub(crate) enum Step<T> {
+    /// Messages of the requested history may have been evicted.
+    Evicted,
     /// The subscription's starting cursor, with the last of the latest values if any were requested. The
     /// application cannot obtain a cursor until it has read this step.
     Start(Reader, Vec<T>),
@@ -73,6 +75,7 @@ pub(crate) struct Prelude<T> {
 /// The result of polling a prelude.
 pub(crate) enum Next<T> {
     Item(T),
+    Evicted,
     Start(Box<Reader>),
     Checkpoint(Box<Checkpoint>),
     Live(QueueReceiver<T>),
@@ -103,6 +106,7 @@ impl<T> Prelude<T> {
                     Next::Start(Box::new(reader))
                 }
                 Some(Step::Checkpoint(checkpoint)) => Next::Checkpoint(Box::new(checkpoint)),
+                Some(Step::Evicted) => Next::Evicted,
                 Some(Step::Live(receiver)) => Next::Live(receiver),
                 None => Next::Abandoned,
             });

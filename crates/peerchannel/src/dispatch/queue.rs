@@ -112,7 +112,6 @@ pub(crate) fn queue<T: Queued>(limits: QueueLimits) -> (QueueSender<T>, QueueRec
         last: None,
         unpaid: 0,
         has_recovered: false,
-        has_evicted_history: false,
         reader: None,
         awaits_room: None,
         awaits_close: None,
@@ -157,7 +156,6 @@ struct State<T> {
     unpaid: usize,
     // Whether catch-up has fetched everything since it last reported a missing archive.
     has_recovered: bool,
-    has_evicted_history: bool,
     awaits_room: Option<Waker>,
     awaits_close: Option<Waker>,
 }
@@ -295,10 +293,6 @@ impl<T: Queued> QueueSender<T> {
 
     pub(crate) fn set_recovered(&self, has_recovered: bool) {
         lock(&self.shared).has_recovered = has_recovered;
-    }
-
-    pub(crate) fn set_history_evicted(&self, is_evicted: bool) {
-        lock(&self.shared).has_evicted_history = is_evicted;
     }
 
     pub(crate) fn request_catch_up(&self) {
@@ -500,10 +494,6 @@ impl<T> QueueReceiver<T> {
 
     pub(crate) fn has_recovered(&self) -> bool {
         lock(&self.shared).has_recovered
-    }
-
-    pub(crate) fn has_evicted_history(&self) -> bool {
-        lock(&self.shared).has_evicted_history
     }
 
     pub(crate) fn is_lossless(&self) -> bool {

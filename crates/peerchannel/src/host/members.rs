@@ -101,17 +101,17 @@ impl<'a> Members<'a> {
         self.read(|core, _| Seniority::of(core))
     }
 
-    /// Returns the oldest neighbor that can take over this node's retention, unless an older member has all of it.
+    /// Returns the oldest neighbor that can take over this node's retention, unless it or an older member has all of it.
     pub(crate) fn heir(&self) -> Option<NodeId> {
         self.read(|core, _| seniority::heir(core))
     }
 
-    /// Returns the neighbor through which this node can read `tier` of a member that it cannot reach.
-    pub(crate) fn gateway_to(&self, member: NodeId, tier: Tier) -> Option<NodeId> {
+    /// Returns the neighbors through which this node may read `tier` of a member that it cannot reach.
+    pub(crate) fn gateways_to(&self, member: NodeId, tier: Tier) -> Vec<NodeId> {
         if self.neighbors().contains(&member) {
-            return None;
+            return Vec::new();
         }
-        self.read(|core, _| seniority::gateway(core, tier))
+        self.read(|core, _| seniority::gateways(core, tier))
     }
 
     pub(crate) fn name_of(&self, node: NodeId) -> Option<MemberName> {

@@ -108,10 +108,6 @@ impl<'a> Memory<'a> {
         self.core.with(|core, _| core.retention().evicted_ms(channels))
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.core.with(|core, _| core.retention().is_empty())
-    }
-
     /// Retains the values in a verified batch.
     pub(crate) fn retain_values(&self, logged: &LoggedBatch) {
         self.core.with(|core, _| core.retain_values(logged));

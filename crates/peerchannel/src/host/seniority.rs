@@ -34,20 +34,23 @@ impl Seniority {
     }
 }
 
-/// Returns the oldest neighbor that can take over this node's retention, unless an older member has all of it.
+/// Returns the oldest neighbor that can take over this node's retention, unless it or an older member has all of it.
 pub(super) fn heir(core: &Node) -> Option<NodeId> {
     let own = core.own_record().filter(|own| is_full(own))?;
     if older_than(core, own).next().is_some() {
         return None;
     }
     let heirs = custodian_neighbors(core).filter(|record| can_keep(record));
-    heirs.map(age_rank).min().map(|(_, node)| node)
+    let (_, heir) = heirs.map(age_rank).min()?;
+    core.retains_history_of(heir).then_some(heir)
 }
 
-/// Returns the oldest custodian neighbor that this node trusts with an answer from `tier`.
-pub(super) fn gateway(core: &Node, tier: Tier) -> Option<NodeId> {
+/// Returns the custodian neighbors that this node trusts with an answer from `tier`, oldest first.
+pub(super) fn gateways(core: &Node, tier: Tier) -> Vec<NodeId> {
     let is_trusted = |record: &&MemberRecord| tier == Tier::Memory || record.rights().holds(&Right::Archive);
-    custodian_neighbors(core).filter(is_trusted).map(age_rank).min().map(|(_, node)| node)
+    let mut ranks: Vec<_> = custodian_neighbors(core).filter(is_trusted).map(age_rank).collect();
+    ranks.sort_unstable();
+    ranks.into_iter().map(|(_, node)| node).collect()
 }
 
 fn custodian_neighbors(core: &Node) -> impl Iterator<Item = &MemberRecord> {

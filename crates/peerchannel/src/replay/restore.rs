@@ -66,9 +66,7 @@ pub(crate) async fn keep_second_copy(host: Arc<Host>) {
 
 /// Returns the neighbor that must copy this node's retention before it leaves, if this node is the oldest member.
 pub(crate) fn heir(host: &Host) -> Option<NodeId> {
-    let heir = host.members().heir()?;
-    let has_messages = host.memory().is_ok_and(|memory| !memory.is_empty());
-    (has_messages && !is_all_archived(host)).then_some(heir)
+    host.members().heir().filter(|_| !is_all_archived(host))
 }
 
 /// Has `heir` copy what this node retains.

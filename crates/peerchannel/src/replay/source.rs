@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
+use futures_util::TryFutureExt as _;
+use futures_util::future::{Either, select, select_ok};
 use peerchannel_catchup::Source;
 use peerchannel_runtime::time::{Instant, sleep, timeout};
 use peerchannel_store::Answer;
@@ -26,6 +27,12 @@ pub(super) const SEARCH_MAX: Duration = Duration::from_secs(120);
 /// Time that a direct connection to a member gets before a neighbor is asked to pass the request on as well.
 const DIRECT_HEAD_START: Duration = Duration::from_secs(1);
 
+/// Time that each such neighbor gets before the next one is asked as well, as in RFC 8305.
+const GATEWAY_HEAD_START: Duration = Duration::from_millis(250);
+
+/// Maximum number of neighbors that are asked to pass one request on.
+const GATEWAYS_MAX: u32 = 8;
+
 /// Maximum number of watermarks of other archives that an archive reports. A cursor holds no more.
 const COPIED_MAX: usize = 96;
 
@@ -46,16 +53,20 @@ impl Reading {
         source: Source,
         request: ReplayRequest,
     ) -> Result<Self, SessionError> {
-        let gateway = source.member.and_then(|member| host.members().gateway_to(member, source.tier));
-        let Some((member, gateway)) = source.member.zip(gateway) else {
+        let gateways = source.member.map(|member| (member, host.members().gateways_to(member, source.tier)));
+        let Some((member, gateways)) = gateways.filter(|(_, gateways)| !gateways.is_empty()) else {
             return Self::open_directly(host, source, request).await;
         };
         let began = Instant::now();
         let direct = Box::pin(Self::open_directly(host, source, request.clone()));
-        let forwarded = Box::pin(async {
-            sleep(DIRECT_HEAD_START).await;
-            Self::open_through(host, (gateway, member), request, began).await
+        let attempts = (0..GATEWAYS_MAX).zip(gateways).map(|(turn, gateway)| {
+            let request = request.clone();
+            Box::pin(async move {
+                sleep(DIRECT_HEAD_START + turn * GATEWAY_HEAD_START).await;
+                Self::open_through(host, (gateway, member), request, began).await
+            })
         });
+        let forwarded = select_ok(attempts).map_ok(|(reading, _)| reading);
         match select(direct, forwarded).await {
             Either::Left((Err(error), forwarded)) if error.is_unreachable() => forwarded.await.or(Err(error)),
             Either::Right((Err(_), direct)) => direct.await,

@@ -58,6 +58,8 @@ pub(crate) struct HistorySink {
     /// The loss reports that dropped live queues held. They follow the subscription's first cursor.
     reports: Vec<Incoming>,
     has_started: bool,
+    /// Whether messages of the requested history may have been evicted.
+    is_evicted: bool,
 }
 
 impl HistorySink {
@@ -77,6 +79,7 @@ impl HistorySink {
             receiver: None,
             reports: Vec::new(),
             has_started: false,
+            is_evicted: false,
         }
     }
 }
@@ -136,9 +139,18 @@ impl Subscriber {
         if let Some(value) = last_value {
             convert(&self.host, value, &mut items);
         }
+        if history.is_evicted {
+            history.sender.send(Step::Evicted).await;
+        }
         history.sender.send(Step::Start(reader, items)).await;
         history.former.set_fallback(report(self.inlet.channels(), IncompleteReason::HistoryInterrupted));
         history.has_started = true;
+    }
+
+    pub(super) fn set_evicted(&mut self, is_evicted: bool) {
+        if let Some(history) = &mut self.history {
+            history.is_evicted = is_evicted;
+        }
     }
 
     pub(super) async fn resend_reports(&mut self) {

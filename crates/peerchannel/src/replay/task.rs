@@ -150,7 +150,7 @@ impl Driver {
             Output::Checkpoint(checkpoint) => self.subscriber.checkpoint(checkpoint).await,
             Output::GoLive(checkpoint) => self.subscriber.go_live(checkpoint).await,
             Output::Recovered(has_recovered) => self.subscriber.inlet().set_recovered(has_recovered),
-            Output::Evicted(is_evicted) => self.subscriber.inlet().set_history_evicted(is_evicted),
+            Output::Evicted(is_evicted) => self.subscriber.set_evicted(is_evicted),
             Output::CloseSessions => {
                 self.sessions.execute(output);
                 // Only a survey does this. The records that one source then supplies serve the whole pass, because

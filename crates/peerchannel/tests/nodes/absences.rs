@@ -174,3 +174,16 @@ async fn returning_member_does_not_pass_old_messages_on_to_a_newcomer() {
     assert_eq!(ready_items(&mut of_laptop).await, ["1", "2"]);
     assert_eq!(ready_items(&mut of_newcomer).await, [""; 0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn history_comes_from_a_member_that_only_the_youngest_neighbor_reaches() {
+    let mut site = Site::new(Access::Open).await;
+    site.put_behind("remote", "gateway");
+    let gateway = site.start("gateway").await;
+    let _remote = site.start("remote").await;
+    site.publish_once("news", None, "old").await;
+    site.kill(gateway);
+    let _younger = [site.start("ann").await, site.start("bob").await, site.start("gateway").await];
+    wait(60).await;
+    assert_eq!(site.read("desk", "news", History::Last(10)).await, ["old"]);
+}

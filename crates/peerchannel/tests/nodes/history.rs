@@ -152,22 +152,25 @@ async fn history_is_complete_if_the_first_neighbor_joined_late() {
 
 /// Returns the first item in the history of a newcomer that is `distance` away from all members that have it.
 ///
-/// With `is_cut_off`, its only neighbor loses contact with them too.
-async fn first_item_from_distant_members(distance: Duration, is_cut_off: bool) -> Incoming {
+/// A chain of `gateways` members that have joined later leads to them.
+async fn first_item_from_distant_members(distance: Duration, gateways: u8) -> Incoming {
     let delay = move |from: std::net::SocketAddr, to: std::net::SocketAddr| {
-        let hosts = [from, to].map(|address| address.ip().to_string());
-        let has = |host: &str| hosts.iter().any(|other| other == host);
-        if has("10.0.0.4") && !has("10.0.0.3") { distance } else { Duration::from_millis(1) }
+        let [from, to] = [from, to].map(|address| match address.ip() {
+            std::net::IpAddr::V4(ip) => ip.octets()[3].max(2),
+            std::net::IpAddr::V6(_) => 0,
+        });
+        if from.abs_diff(to) > 1 { distance } else { Duration::from_millis(1) }
     };
     let network = Network::new(1, Conditions::default(), delay);
     let (ann, _bob) = (simulated(&network, 1).await.unwrap(), simulated(&network, 2).await.unwrap());
     publish(&ann, 0..1).await;
-    let seed = join_late(simulated(&network, 3)).await;
-    within(seed.wait_members()).await.unwrap();
-    let newcomer = join_late(simulated(&network, 4)).await;
-    if is_cut_off {
-        network.partition([seed.local_address(), newcomer.local_address()]);
+    let mut chain = Vec::new();
+    for host in 3..3 + gateways {
+        let gateway = join_late(simulated(&network, host)).await;
+        within(gateway.wait_members()).await.unwrap();
+        chain.push(gateway);
     }
+    let newcomer = join_late(simulated(&network, 3 + gateways)).await;
     let mut inbox = within(newcomer.channel("log").subscribe().history(History::Last(5))).await.unwrap();
     tokio::time::timeout(Duration::from_secs(60), inbox.next()).await.unwrap().unwrap()
 }
@@ -175,14 +178,14 @@ async fn first_item_from_distant_members(distance: Duration, is_cut_off: bool) -
 #[tokio::test(start_paused = true)]
 async fn history_comes_from_a_slow_or_unreachable_member_that_joined_before_all_custodians() {
     for distance in [Duration::from_millis(700), Duration::from_secs(3600)] {
-        let item = first_item_from_distant_members(distance, false).await;
+        let item = first_item_from_distant_members(distance, 1).await;
         assert!(matches!(&item, Incoming::Message(message) if message.text() == "0"), "{item:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn history_is_reported_as_incomplete_if_no_older_member_answers() {
-    let item = first_item_from_distant_members(Duration::from_secs(3600), true).await;
+    let item = first_item_from_distant_members(Duration::from_secs(3600), 2).await;
     assert!(matches!(item, Incoming::Incomplete(_)), "{item:?}");
 }
 

@@ -405,6 +405,8 @@ class StoreStatus:
     """The total of all syncs."""
     lag: float
     """How long it has been catching up with other archives."""
+    is_caught_up: bool = True
+    """An archive has copied the other live archives once. Until then, none of them should be stopped."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerchannel::diagnostics::ArchiveFailure;
+use peerchannel::store::ArchiveFailure;
 use peerchannel::{MemberStatus, Mesh, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::timeout;

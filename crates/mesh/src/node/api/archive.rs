@@ -67,6 +67,21 @@ impl Node {
         follows.then(|| self.last_before_join(stream))
     }
 
+    /// Returns whether this node may retain messages or values from before the join of a neighbor.
+    #[must_use]
+    pub fn retains_history_of(&self, neighbor: NodeId) -> bool {
+        let joined = self.links.up_to(neighbor).and_then(|link| link.status.keeps_messages_since());
+        let Some(joined) = joined else { return false };
+        let streams = self.broadcast.streams();
+        let may_be_older = |stream: &StreamId| match streams.timeline_of(&self.cx, stream) {
+            Some((_, timeline)) if streams.follows(&self.cx, stream) => {
+                timeline.before(joined) > Sequence::ZERO
+            }
+            _ => !self.cx.is_own(stream),
+        };
+        self.retention().all_streams().any(may_be_older)
+    }
+
     /// Retains only the keyed values of a replayed batch, as the latest values of their keys. To retain the
     /// whole batch, use [`retain`](Self::retain).
     pub fn retain_values(&mut self, logged: &LoggedBatch) {

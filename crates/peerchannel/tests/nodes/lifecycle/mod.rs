@@ -61,8 +61,8 @@ fn same_seed_produces_an_identical_run() {
 
 #[test]
 #[ignore = "slow"]
-fn month_of_single_failures_loses_nothing_and_reports_nothing() {
-    Runs::new("month_of_single_failures_loses_nothing_and_reports_nothing", month::run).check(0..4);
+fn month_loses_only_what_has_no_copy_and_reports_nothing_else() {
+    Runs::new("month_loses_only_what_has_no_copy_and_reports_nothing_else", month::run).check(0..4);
 }
 
 mod full {

@@ -1,4 +1,4 @@
-//! The oracle of the month: what was committed, and what each reader must therefore have got.
+//! The oracle of the month: what was committed, where its copies are, and what each reader must therefore have got.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -11,11 +11,28 @@ use crate::site::describe;
 pub(super) const ORDERS: &str = "site/orders";
 pub(super) const VALVES: &str = "site/valves";
 
+/// Where a copy of a message can be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Place {
+    /// The memory of the servers and the kiosk, which restore each other's copies.
+    Site,
+    /// The laptop's memory.
+    Laptop,
+    /// The archives' disks, which do likewise.
+    Disks,
+}
+
+struct Committed {
+    channel: &'static str,
+    key: Option<&'static str>,
+    text: String,
+    copies: BTreeSet<Place>,
+}
+
 #[derive(Default)]
 pub(super) struct Ledger {
-    /// The channel and text of each committed message, oldest first.
-    committed: Vec<(&'static str, String)>,
-    values: BTreeMap<&'static str, String>,
+    /// Oldest first.
+    committed: Vec<Committed>,
     transcript: DefaultHasher,
     verdict: Verdict,
 }
@@ -25,17 +42,37 @@ impl Ledger {
         self.committed.len()
     }
 
-    /// Returns the channel and text of a new message, which sets a value if it has a `key`.
-    pub(super) fn add(&mut self, key: Option<&'static str>) -> (&'static str, String) {
+    /// Returns the channel and text of a new message that reaches `places`. It sets a value if it has a `key`.
+    pub(super) fn add(&mut self, key: Option<&'static str>, places: &[Place]) -> (&'static str, String) {
         let channel = if key.is_some() { VALVES } else { ORDERS };
         let text = format!("{:03}", self.committed.len());
-        self.values.extend(key.map(|key| (key, text.clone())));
-        self.committed.push((channel, text.clone()));
+        self.committed.push(Committed {
+            channel,
+            key,
+            text: text.clone(),
+            copies: places.iter().copied().collect(),
+        });
         (channel, text)
     }
 
-    /// Checks that `items` are the messages of `channels` from the one numbered `first` on: once, in order, and without
-    /// any report. The start of a subscription is not exact, so earlier messages may be among them.
+    /// Records that `places` have been connected for long enough to copy each other.
+    pub(super) fn note_connected(&mut self, places: &[Place]) {
+        for message in &mut self.committed {
+            if places.iter().any(|place| message.copies.contains(place)) {
+                message.copies.extend(places);
+            }
+        }
+    }
+
+    pub(super) fn note_wiped(&mut self, place: Place) {
+        for message in &mut self.committed {
+            message.copies.remove(&place);
+        }
+    }
+
+    /// Checks that `items` are the messages of `channels` from the one numbered `first` on, once and in order. A message
+    /// may be missing only if it has no copy, and a loss may be reported only then. The start of a subscription is not
+    /// exact, so earlier messages may be among the items.
     pub(super) fn check_messages(
         &mut self,
         reader: &str,
@@ -43,40 +80,43 @@ impl Ledger {
         channels: &[&str],
         first: usize,
     ) {
-        let due = self.committed[first..].iter().filter(|(channel, _)| channels.contains(channel));
-        let due = due.map(|(_, text)| text.clone()).collect();
+        let mut missing: BTreeMap<_, _> = self.committed[first..]
+            .iter()
+            .filter(|message| channels.contains(&message.channel))
+            .map(|message| (message.text.clone(), !message.copies.is_empty()))
+            .collect();
+        let due = missing.len();
         let mut positions = BTreeMap::<(NodeId, Epoch, &str), Sequence>::new();
-        let mut texts = Vec::new();
+        let mut reports = Vec::new();
         for item in items {
-            if let Incoming::Message(message) = item {
-                if !channels.contains(&message.channel.as_str()) {
-                    continue;
-                }
-                let stream = (message.from, message.epoch, message.channel.as_str());
-                if positions.insert(stream, message.sequence) >= Some(message.sequence) {
-                    self.fail(format!("{reader} has {} twice or out of order", message.text()));
-                }
-                if self.committed[..first].iter().any(|(_, text)| *text == message.text()) {
-                    continue;
-                }
+            describe(item).hash(&mut self.transcript);
+            let Incoming::Message(message) = item else {
+                reports.push(item.to_string());
+                continue;
+            };
+            let stream = (message.from, message.epoch, message.channel.as_str());
+            if positions.insert(stream, message.sequence) >= Some(message.sequence) {
+                self.fail(format!("{reader} has {} twice or out of order", message.text()));
             }
-            texts.push(describe(item));
+            missing.remove(&*message.text());
         }
-        self.check(reader, &texts, &due);
+        self.verdict.delivered += due - missing.len();
+        let kept: Vec<_> = missing.iter().filter(|(_, has_copy)| **has_copy).map(|(text, _)| text).collect();
+        if !kept.is_empty() {
+            self.fail(format!("{reader} lacks {kept:?}, and reports {reports:?}"));
+        } else if reports.len() > missing.len() {
+            self.fail(format!("{reader} lacks only {} messages, but reports {reports:?}", missing.len()));
+        }
     }
 
+    /// Checks that `texts` are the newest value of each key among those that have a copy.
     pub(super) fn check_values(&mut self, texts: &[String]) {
-        let due = self.values.values().cloned().collect();
-        self.check("a reader of the latest values", texts, &due);
-    }
-
-    fn check(&mut self, reader: &str, texts: &[String], due: &BTreeSet<String>) {
         texts.hash(&mut self.transcript);
-        let mut missing = due.clone();
-        let surplus: Vec<_> = texts.iter().filter(|text| !missing.remove(*text)).collect();
-        self.verdict.delivered += due.len() - missing.len();
-        if !missing.is_empty() || !surplus.is_empty() {
-            self.fail(format!("{reader} lacks {missing:?}, and should not have {surplus:?}"));
+        let kept = self.committed.iter().filter(|message| !message.copies.is_empty());
+        let latest: BTreeMap<_, _> = kept.filter_map(|message| Some((message.key?, &message.text))).collect();
+        let due: BTreeSet<_> = latest.into_values().collect();
+        if !texts.iter().eq(due.iter().copied()) {
+            self.fail(format!("the latest values are {texts:?} instead of {due:?}"));
         }
     }
 

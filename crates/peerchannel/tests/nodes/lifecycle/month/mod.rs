@@ -1,11 +1,11 @@
-//! A randomized month at a small site, in which one thing fails at a time.
+//! A randomized month at a small site.
 //!
 //! Three servers restart, crash, fill their disks and are replaced. A laptop is away for seconds to days, and a kiosk
-//! reaches only one server. A desk reads with a cursor, and has a right taken and given back. Of four consecutive
-//! seeds, two have archives, and two have member files.
+//! reaches only one server. A power cut stops all but the laptop. A desk reads with a cursor, and has a right taken and
+//! given back. Of four consecutive seeds, two have archives, and two have member files.
 //!
-//! The mesh gets time to recover after each failure, so every committed message always has a copy. The oracle therefore
-//! requires that every reader gets every message once and in order, and that nobody reports a loss.
+//! The mesh gets time to recover after each failure. The oracle follows the copies of each message, and requires that
+//! every reader gets every message that has one, once and in order, and reports a loss only if it lacks another.
 //!
 //! The nodes run for some hours. The other days pass as pauses of the whole site.
 
@@ -20,15 +20,18 @@ use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, advance, timeout};
 
-use self::ledger::{Ledger, ORDERS, VALVES};
+use self::ledger::{Ledger, ORDERS, Place, VALVES};
 use super::calendar::DAY;
 use super::oracle::Verdict;
 use crate::permissions::invitee;
 use crate::site::{Access, Site, wait};
 use crate::world::within;
 
-/// The first two may be archives, and the last is the kiosk's gateway.
-const SERVERS: [&str; 3] = ["ann", "bob", "cy"];
+/// The machines whose processes subscribe to everything. The first two may be archives, and the third is the kiosk's
+/// gateway.
+const MACHINES: [&str; 5] = ["ann", "bob", "cy", "kiosk", "laptop"];
+const SERVERS: usize = 3;
+const LAPTOP: usize = 4;
 
 /// Time in which the mesh notices a failure and restores its copies.
 const RECOVERY_SECONDS: u64 = 90;
@@ -43,6 +46,7 @@ enum Step {
     /// Replaces a server with one that has an empty disk, and waits only until that is ready.
     Replace(usize),
     FillDisk(usize),
+    PowerCut,
     ToggleLaptop,
     ToggleRight,
     Run(u64),
@@ -72,7 +76,7 @@ struct Month {
     site: Site,
     random: ChaCha8Rng,
     ledger: Ledger,
-    /// The servers, then the laptop and the kiosk.
+    /// In the order of [`MACHINES`].
     processes: Vec<Process>,
     /// The disks of the servers that are archives.
     disks: Vec<SimulatedDisk>,
@@ -112,8 +116,8 @@ impl Month {
             desk: Desk::default(),
         };
         month.site.put_behind("kiosk", "cy");
-        for (index, machine) in SERVERS.into_iter().chain(["laptop", "kiosk"]).enumerate() {
-            let process = month.start(machine, index).await;
+        for index in 0..MACHINES.len() {
+            let process = month.start(index).await;
             month.processes.push(process);
             wait(3).await;
         }
@@ -129,8 +133,8 @@ impl Month {
     }
 
     fn choose(&mut self) -> Step {
-        let server = self.random.random_range(0..SERVERS.len());
-        match self.random.random_range(0..20) {
+        let server = self.random.random_range(0..SERVERS);
+        match self.random.random_range(0..21) {
             0..3 => Step::Restart(server),
             3..6 => Step::Crash(server),
             6 => Step::Replace(server),
@@ -140,6 +144,7 @@ impl Month {
             // These end on both sides of the times after which a node forgets something.
             12..15 => Step::Run(*[5, 25, 100, 140, 550, 700, 3700].choose(&mut self.random).unwrap()),
             15..18 => Step::Pause(Duration::from_hours(self.random.random_range(1..200))),
+            18 => Step::PowerCut,
             _ => Step::Check,
         }
     }
@@ -171,6 +176,7 @@ impl Month {
                 disk.set_full(false);
                 wait(RECOVERY_SECONDS).await;
             }
+            Step::PowerCut => self.cut_power().await,
             Step::ToggleLaptop => self.toggle_laptop().await,
             Step::ToggleRight => self.toggle_right().await,
             Step::Run(seconds) => wait(seconds).await,
@@ -182,7 +188,8 @@ impl Month {
         }
     }
 
-    async fn start(&mut self, machine: &'static str, index: usize) -> Process {
+    async fn start(&mut self, index: usize) -> Process {
+        let machine = MACHINES[index];
         let mut join = self.site.join(machine).echo(true);
         if let Some(disk) = self.disks.get(index) {
             join = join.store_with(StoreOptions::on_disk(disk.clone()));
@@ -196,7 +203,7 @@ impl Month {
     async fn restart(&mut self, server: usize) {
         // A message from just before a join may count as live.
         wait(3).await;
-        self.processes[server] = self.start(SERVERS[server], server).await;
+        self.processes[server] = self.start(server).await;
     }
 
     async fn replace(&mut self, server: usize) {
@@ -210,16 +217,47 @@ impl Month {
             }
             wait(1).await;
         }
-        self.ledger.fail(format!("the new {} has not caught up", SERVERS[server]));
+        self.ledger.fail(format!("the new {} has not caught up", MACHINES[server]));
+    }
+
+    async fn cut_power(&mut self) {
+        for process in &self.processes[..LAPTOP] {
+            self.site.kill(process.mesh.clone());
+        }
+        for disk in &mut self.disks {
+            *disk = disk.crash(|| false);
+        }
+        self.ledger.note_wiped(Place::Site);
+        wait(self.random.random_range(0..200)).await;
+        for index in 0..LAPTOP {
+            self.restart(index).await;
+        }
+        wait(RETURN_SECONDS).await;
+        self.ledger.note_connected(&self.connected());
+    }
+
+    fn connected(&self) -> Vec<Place> {
+        let laptop = (!self.is_laptop_away).then_some(Place::Laptop);
+        let disks = (!self.disks.is_empty()).then_some(Place::Disks);
+        [Place::Site].into_iter().chain(laptop).chain(disks).collect()
     }
 
     async fn toggle_laptop(&mut self) {
         self.is_laptop_away = !self.is_laptop_away;
         self.site.unplug(if self.is_laptop_away { &["laptop"] } else { &[] });
         wait(if self.is_laptop_away { RECOVERY_SECONDS } else { RETURN_SECONDS }).await;
+        self.ledger.note_connected(&self.connected());
+    }
+
+    async fn bring_laptop_back(&mut self) {
+        if self.is_laptop_away {
+            self.toggle_laptop().await;
+        }
     }
 
     async fn toggle_right(&mut self) {
+        // The members have no files, so only the laptop keeps the roster through a power cut.
+        self.bring_laptop_back().await;
         let Some(owner) = self.site.start_owner().await else { return };
         self.desk.lacks_valves = !self.desk.lacks_valves;
         let rights = if self.desk.lacks_valves { "read:site/orders" } else { "read:site/#" };
@@ -230,8 +268,8 @@ impl Month {
 
     async fn publish(&mut self) {
         self.publish_from_script().await;
-        let publisher = self.random.random_range(0..SERVERS.len());
-        let (channel, text) = self.ledger.add(None);
+        let publisher = self.random.random_range(0..SERVERS);
+        let (channel, text) = self.ledger.add(None, &self.connected());
         let published = self.processes[publisher].mesh.channel(channel).publish(text).await.unwrap();
         within(published.committed()).await.unwrap();
         wait(2).await;
@@ -240,15 +278,13 @@ impl Month {
     async fn publish_from_script(&mut self) {
         let key =
             *[None, None, Some("inlet"), Some("outlet"), Some("drain")].choose(&mut self.random).unwrap();
-        let (channel, text) = self.ledger.add(key);
+        let (channel, text) = self.ledger.add(key, &self.connected());
         self.site.publish_once(channel, key, &text).await;
     }
 
     /// Checks the running subscriptions, the desk's cursor, and a new reader.
     async fn check(&mut self) {
-        if self.is_laptop_away {
-            self.toggle_laptop().await;
-        }
+        self.bring_laptop_back().await;
         wait(RECOVERY_SECONDS).await;
         for process in &mut self.processes {
             while let Ok(Some(item)) = timeout(Duration::from_millis(10), process.subscription.next()).await {
