@@ -83,7 +83,8 @@ const FULL: &[Step] = &[
 ];
 
 /// The lifecycle tests, and the number of fresh seeds that each gets.
-const FRESH_SEEDS: [(&str, u64); 6] = [
+const FRESH_SEEDS: [(&str, u64); 7] = [
+    ("lifecycle::month_", 4),
     ("lifecycle::congested_", 16),
     ("lifecycle::successful_", 64),
     ("lifecycle::stored_", 8),

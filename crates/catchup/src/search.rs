@@ -40,7 +40,7 @@ enum State {
     Cutting,
     Surveying(Surveying),
     /// Pauses, and then waits for a newer cut.
-    Lagging(Survey),
+    Lagging(Box<Survey>),
 }
 
 impl Search {
@@ -65,7 +65,7 @@ impl Search {
                 }
                 // An archive is often a moment ahead of live delivery.
                 cx.wake_in(SETTLE);
-                self.state = State::Lagging(survey);
+                self.state = State::Lagging(Box::new(survey));
             }
             (State::Cutting, Input::Cut(cut)) => {
                 // Taken before the survey: a hole that opens during the survey is left to the next round.
@@ -75,7 +75,7 @@ impl Search {
                     State::Surveying(Surveying::new(cx, self.recall.clone(), self.standing.holes.clone()));
             }
             (State::Lagging(survey), Input::Cut(cut)) => {
-                let survey = std::mem::take(survey);
+                let survey = std::mem::take(&mut **survey);
                 cx.follow_live(&cut);
                 self.cut = cut;
                 return self.draft(cx, survey);

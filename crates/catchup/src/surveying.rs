@@ -41,9 +41,7 @@ impl Surveying {
             cx.planner.review(&survey, cx.env.wall_ms());
             if cx.planner.window() == inquiry.question().query.window {
                 cx.outputs.end_turn();
-                // A reader of values needs no earlier message, and has its own check for outdated ones.
-                let needs_all = *cx.stage == Stage::Unstarted && !cx.latest.is_resumed();
-                if needs_all && cx.planner.has_lost_archives(&survey) {
+                if *cx.stage == Stage::Unstarted && cx.planner.has_lost_archives(&survey) {
                     cx.outputs.report(IncompleteReason::ArchiveReplaced);
                 }
                 if cx.planner.is_open() {

@@ -11,10 +11,9 @@ use peerchannel_wire::{
 };
 
 use super::permitted::Permitted;
-use super::serve::write_reply;
 use crate::host::Host;
 use crate::net::MemberStream;
-use crate::replay::{FrameReader, Reading, SESSION_TIMEOUT, SessionError};
+use crate::replay::{FrameReader, Reading, SESSION_TIMEOUT, SessionError, write_reply};
 
 pub(super) async fn forward(
     host: &Arc<Host>,

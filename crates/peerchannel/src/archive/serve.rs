@@ -17,7 +17,9 @@ use super::permitted::Permitted;
 use super::receipt_server::serve_receipts;
 use crate::host::Host;
 use crate::net::MemberStream;
-use crate::replay::{FrameReader, LocalAnswer, SESSION_TIMEOUT, SessionError, restore, write_frames};
+use crate::replay::{
+    FrameReader, Keeper, LocalAnswer, SESSION_TIMEOUT, SessionError, write_frames, write_reply,
+};
 
 /// Maximum number of sessions served at once. It is high enough for each of the node's connections to keep a
 /// session open for storage receipts. An idle session costs little.
@@ -52,6 +54,7 @@ const TAKEOVER_MAX: Duration = Duration::from_secs(600);
 struct Server {
     host: Arc<Host>,
     store: Option<Arc<LocalStore>>,
+    keeper: Arc<Keeper>,
     answers: Semaphore,
     pages: Semaphore,
     forwards: Semaphore,
@@ -62,11 +65,13 @@ struct Server {
 pub(crate) async fn serve(
     host: Arc<Host>,
     store: Option<Arc<LocalStore>>,
+    keeper: Arc<Keeper>,
     mut sessions: mpsc::Receiver<MemberStream>,
 ) {
     let server = Arc::new(Server {
         host,
         store,
+        keeper,
         answers: Semaphore::new(ANSWERS_MAX),
         pages: Semaphore::new(PAGES_MAX),
         forwards: Semaphore::new(FORWARDS_MAX),
@@ -120,7 +125,7 @@ impl Server {
     /// Copies what a leaving member retains, and confirms that.
     async fn take_over(&self, stream: &mut MemberStream) -> Result<(), SessionError> {
         let _turn = timeout(SESSION_TIMEOUT, self.takeovers.acquire()).await?;
-        timeout(TAKEOVER_MAX, restore(&self.host, stream.member())).await??;
+        timeout(TAKEOVER_MAX, self.keeper.take_over(stream.member())).await??;
         write_reply(stream, &ReplayReply::End(ReplayEnd::default())).await
     }
 
@@ -176,12 +181,6 @@ impl Server {
         }
         Ok(())
     }
-}
-
-pub(super) async fn write_reply(stream: &mut MemberStream, reply: &ReplayReply) -> Result<(), SessionError> {
-    let mut frame = Vec::new();
-    reply.encode_into(&mut frame);
-    write_frames(stream, &frame).await
 }
 
 /// Returns the error text to send to the remote member, or `None` if the error has made the session's byte

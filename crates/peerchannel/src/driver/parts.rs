@@ -8,7 +8,7 @@ use crate::archive::{LocalStore, Receipts, serve};
 use crate::host::{Host, Task};
 use crate::net::{Builtin, Listeners};
 use crate::outbox::{Outbox, PublishPath, Settler};
-use crate::replay::keep_second_copy;
+use crate::replay::Keeper;
 use crate::sealing::{Keys, Roster, Sealing};
 use crate::types::StoreId;
 use crate::values::KeyedWrites;
@@ -64,11 +64,13 @@ impl Parts {
     pub(super) fn tasks(&self, listeners: &Listeners) -> Vec<Task> {
         let host = &self.host;
         let own_archive = host.archive().and(self.store()).map(|store| store.writer().clone());
+        let keeper = Arc::new(Keeper::new(host.clone()));
+        let sessions = listeners.accept_builtin(Builtin::Replay);
         let mut tasks: Vec<Task> = vec![
-            Box::pin(serve(host.clone(), self.store.clone(), listeners.accept_builtin(Builtin::Replay))),
+            Box::pin(serve(host.clone(), self.store.clone(), keeper.clone(), sessions)),
             Box::pin(self.receipts.clone().collect(host.clone(), own_archive)),
             Box::pin(self.writes.clone().run()),
-            Box::pin(keep_second_copy(host.clone())),
+            Box::pin(keeper.run()),
         ];
         if let Some(roster) = &self.roster {
             tasks.extend(roster.tasks(listeners.accept_builtin(Builtin::Keys)));

@@ -30,7 +30,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use peerchannel_catchup::Cut;
 use peerchannel_mesh::Config;
-use peerchannel_runtime::time::sleep;
+use peerchannel_runtime::time::{Instant, sleep, timeout_at};
 use peerchannel_store::Store;
 use peerchannel_wire::{ChannelName, Channels, NodeId, Rights, Watermark};
 use tokio::sync::watch;
@@ -61,6 +61,9 @@ const BASELINE_POLL: Duration = Duration::from_millis(10);
 /// Nor has it one for the end of its search for members.
 const SEARCH_POLL: Duration = Duration::from_millis(50);
 
+/// Time from its start in which a node normally gets the member table (a guess).
+const STARTING_MAX: Duration = Duration::from_secs(3);
+
 /// A background task that runs until this node leaves the mesh.
 pub(crate) type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -77,6 +80,7 @@ pub(crate) struct Host {
     config: Config,
     archive: Option<Arc<Store>>,
     copied: watch::Sender<Vec<(Channels, Watermark)>>,
+    began: Instant,
 }
 
 impl Host {
@@ -99,6 +103,7 @@ impl Host {
             config,
             archive: None,
             copied: watch::Sender::default(),
+            began: Instant::now(),
         }
     }
 
@@ -160,6 +165,16 @@ impl Host {
             idle_polls = if is_searching { 0 } else { idle_polls + 1 };
         }
         Ok(())
+    }
+
+    /// Returns whether this node has only just started, and has yet to learn of the members.
+    pub(crate) fn is_starting(&self) -> bool {
+        self.began.elapsed() < STARTING_MAX && !self.knows_members()
+    }
+
+    /// Waits while this node [is starting](Self::is_starting). Cancel safe.
+    pub(crate) async fn started(&self) {
+        let _ = timeout_at(self.began + STARTING_MAX, self.settled()).await;
     }
 
     /// Waits until a selective node has the position of each stream in channels that it has just added. Cancel safe.

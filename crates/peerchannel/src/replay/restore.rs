@@ -4,7 +4,7 @@
 //! messages. The second oldest therefore copies them, and so does a neighbor before the oldest leaves.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use peerchannel_catchup::Source;
@@ -28,39 +28,69 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before a copy that has failed is continued.
 const RETRY: Duration = Duration::from_secs(10);
 
-/// Copies from the older members whenever this node is one of the two oldest.
-pub(crate) async fn keep_second_copy(host: Arc<Host>) {
-    let mut members = host.watches().members();
-    let mut copied = Vec::new();
-    sleep(SETTLED_AFTER).await;
-    while host.settled().await.is_ok() {
-        members.mark_unchanged();
-        let elders = match host.members().seniority() {
-            Seniority::Keeper { elders } if !is_all_archived(&host) => elders,
-            _ => Vec::new(),
-        };
-        copied.retain(|elder| elders.contains(elder));
-        for elder in &elders {
-            if copied.contains(elder) {
-                continue;
+/// Copies what older members retain, and remembers of which ones this node has a copy.
+pub(crate) struct Keeper {
+    host: Arc<Host>,
+    /// The running members, older than this node, that it has copied.
+    copied: Mutex<Vec<NodeId>>,
+}
+
+impl Keeper {
+    pub(crate) const fn new(host: Arc<Host>) -> Self {
+        Self { host, copied: Mutex::new(Vec::new()) }
+    }
+
+    /// Copies from the older members whenever this node is one of the two oldest.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut members = self.host.watches().members();
+        sleep(SETTLED_AFTER).await;
+        while self.host.settled().await.is_ok() {
+            members.mark_unchanged();
+            let elders = match self.host.members().seniority() {
+                Seniority::Keeper { elders } if !is_all_archived(&self.host) => elders,
+                _ => Vec::new(),
+            };
+            self.copied().retain(|elder| elders.contains(elder));
+            for elder in &elders {
+                self.copy_elder(*elder).await;
             }
-            match restore(&host, *elder).await {
-                Ok(()) => copied.push(*elder),
-                // Release 0.1.0 serves no sessions.
-                Err(SessionError::Stream(StreamError::NotTaken | StreamError::Unsupported)) => {
-                    copied.push(*elder)
-                }
-                Err(error) => {
-                    tracing::debug!(node = %elder.short(), %error, "retained messages were not copied")
-                }
+            if self.copied().len() < elders.len() {
+                let _ = timeout(RETRY, members.changed()).await;
+            } else if members.changed().await.is_err() {
+                return;
             }
+            sleep(LOOK_INTERVAL).await;
         }
-        if copied.len() < elders.len() {
-            let _ = timeout(RETRY, members.changed()).await;
-        } else if members.changed().await.is_err() {
+    }
+
+    /// Copies what a leaving member retains, unless this node has done so before.
+    pub(crate) async fn take_over(&self, member: NodeId) -> Result<(), SessionError> {
+        if self.copied().contains(&member) {
+            return Ok(());
+        }
+        restore(&self.host, member).await
+    }
+
+    async fn copy_elder(&self, elder: NodeId) {
+        if self.copied().contains(&elder) {
             return;
         }
-        sleep(LOOK_INTERVAL).await;
+        match restore(&self.host, elder).await {
+            Ok(()) => {
+                tracing::info!(node = %elder.short(), "copied the messages and values that an older member retains");
+            }
+            // Release 0.1.0 serves no sessions.
+            Err(SessionError::Stream(StreamError::NotTaken | StreamError::Unsupported)) => {}
+            Err(error) => {
+                tracing::debug!(node = %elder.short(), %error, "retained messages were not copied");
+                return;
+            }
+        }
+        self.copied().push(elder);
+    }
+
+    fn copied(&self) -> MutexGuard<'_, Vec<NodeId>> {
+        self.copied.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -79,7 +109,7 @@ pub(crate) async fn hand_over(host: &Host, heir: NodeId) -> Result<(), SessionEr
 }
 
 /// Copies the values that `member` retains, and its messages from before this node's join.
-pub(crate) async fn restore(host: &Arc<Host>, member: NodeId) -> Result<(), SessionError> {
+async fn restore(host: &Arc<Host>, member: NodeId) -> Result<(), SessionError> {
     let source = Source::memory(Some(member));
     let archives = host.members().archives();
     let query = ReplayQuery::new(Channels::All);

@@ -92,6 +92,12 @@ pub(crate) async fn write_frames(
     Ok(())
 }
 
+pub(crate) async fn write_reply(stream: &mut MemberStream, reply: &ReplayReply) -> Result<(), SessionError> {
+    let mut frame = Vec::new();
+    reply.encode_into(&mut frame);
+    write_frames(stream, &frame).await
+}
+
 /// The reading half of a session.
 pub(crate) struct FrameReader<R> {
     stream: R,

@@ -235,7 +235,7 @@ impl fmt::Display for Gap {
             GapReason::Gone if self.damaged => "damaged in the archive",
             GapReason::Gone => "no longer retained",
             GapReason::Filtered if self.untrusted => {
-                "its certificate is revoked, missing or from an untrusted CA: see trust-history"
+                "its certificate is revoked, missing or from an untrusted CA: with your own CA, see trust-history"
             }
             GapReason::Filtered if self.undecryptable => {
                 "sealed, and no key that this member could get opens it"

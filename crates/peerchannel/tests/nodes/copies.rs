@@ -160,6 +160,25 @@ async fn cursor_reports_once_that_the_only_archive_has_returned_empty() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn cursor_of_latest_values_reports_that_the_only_archive_has_returned_empty() {
+    let mut site = Site::new(Access::Open).await;
+    let archive = start_archive(&mut site, "hub", &SimulatedDisk::default()).await;
+    site.publish_once("orders", Some("key"), "first").await;
+    let (_, History::From(cursor)) = resume(&mut site, History::Latest).await else { unreachable!() };
+    site.publish_once("orders", Some("key"), "unread").await;
+    site.stop(archive).await;
+    let _archive = start_archive(&mut site, "hub", &SimulatedDisk::default()).await;
+
+    let desk = site.join("desk").await.unwrap();
+    let mut values = desk.channel("orders").subscribe().resume_latest(cursor).await.unwrap();
+    let item = within(values.next()).await.unwrap();
+    assert!(
+        matches!(&item, Incoming::Incomplete(it) if it.reason == IncompleteReason::ArchiveReplaced),
+        "{item}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn cursor_reports_nothing_if_a_new_archive_has_copied_the_old_one() {
     let mut site = Site::new(Access::Open).await;
     let old = start_archive(&mut site, "hub", &SimulatedDisk::default()).await;
@@ -181,13 +200,13 @@ async fn job_is_refused_if_every_archive_would_evict_it_before_it_is_due() {
     let store = StoreOptions::on_disk(SimulatedDisk::default())
         .keep("jobs".parse().unwrap(), Limits::default().age(7 * DAY));
     let _weekly = site.join("hub").store_with(store).await.unwrap();
-    let shop = site.start("shop").await;
+    let shop = site.join("shop").await.unwrap();
     let publish =
         async |channel, days| shop.channel(channel).message("job").due(SystemTime::now() + days * DAY).await;
 
+    assert_eq!(publish("jobs", 8).await.unwrap_err().code(), "due_too_late");
     publish("jobs", 6).await.unwrap();
     publish("unarchived", 8).await.unwrap();
-    assert_eq!(publish("jobs", 8).await.unwrap_err().code(), "due_too_late");
     let _unlimited = start_archive(&mut site, "vault", &SimulatedDisk::default()).await;
     publish("jobs", 8).await.unwrap();
 }

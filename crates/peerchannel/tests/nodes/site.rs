@@ -113,6 +113,7 @@ impl Site {
     pub(crate) fn kill(&self, mesh: Mesh) {
         self.unlist(&mesh);
         self.network.silence(mesh.local_address());
+        drop(mesh);
     }
 
     fn unlist(&self, mesh: &Mesh) {

@@ -162,6 +162,9 @@ impl Channel {
         attributes: Attributes,
         payload: Bytes,
     ) -> Result<Published, PublishError> {
+        if self.awaits_age_limits(&attributes) {
+            self.driver.host().started().await;
+        }
         self.check_due(&payload, &attributes)?;
         if key.is_empty() {
             let accepted =
@@ -202,7 +205,7 @@ impl Channel {
     pub(super) fn publish_unsent_now(&self, message: Unsent) -> Result<Option<Published>, PublishError> {
         let channel = self.check_publish(&message.payload)?;
         self.check_due(&message.payload, &message.attributes)?;
-        if self.driver.parts().path().has_outbox() {
+        if self.driver.parts().path().has_outbox() || self.awaits_age_limits(&message.attributes) {
             return Ok(None);
         }
         let Some(message) = self.seal_now(channel, message)? else { return Ok(None) };
@@ -386,6 +389,11 @@ impl Channel {
             return Err(PublishError::Reentrant);
         }
         Ok(channel)
+    }
+
+    /// Returns whether a message is a delayed job, and the member table with the archives' limits is about to arrive.
+    fn awaits_age_limits(&self, attributes: &Attributes) -> bool {
+        attributes.headers.get(super::DUE_HEADER).is_some() && self.driver.host().is_starting()
     }
 
     /// Refuses a job that every archive of the channel would evict before it is due.

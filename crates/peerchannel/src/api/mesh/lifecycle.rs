@@ -209,7 +209,7 @@ async fn hand_over_retention(host: &Host, heir: NodeId, limit: Option<Duration>)
         Ok(Err(error)) => tracing::debug!(%error, "a neighbor has not copied the retained messages"),
         Err(_) => tracing::warn!(
             "no member has confirmed a copy of the oldest retained messages and values, which may now be lost: \
-             run an archive, or give a new member time to copy them"
+             run an archive, or raise leave_timeout so that they can be copied"
         ),
     }
 }
