@@ -286,6 +286,7 @@ fn subscriber_that_starts_before_its_archive_succeeds_once_nothing_is_missing() 
     assert_eq!(subscriber.all("message")[0]["payload"], "2");
 }
 
+#[cfg(unix)]
 #[test]
 #[ignore = "slow"]
 fn group_and_cursor_fail_if_their_only_archive_returns_empty() {

@@ -112,6 +112,9 @@ impl Committer {
         if committed.is_synced {
             self.monitor.note_sync(began.elapsed());
         }
+        if !committed.streams.is_empty() {
+            self.monitor.note_messages();
+        }
         self.has_more_to_evict = committed.has_more_to_evict;
         Ok(committed.streams.into())
     }
@@ -119,6 +122,9 @@ impl Committer {
     async fn maintain(&mut self) {
         let now = self.now();
         let result = self.writer.read(move |store| store.maintain(now)).await;
+        if result.is_ok() {
+            self.monitor.note_maintained();
+        }
         let was_unmaintained = std::mem::replace(&mut self.is_unmaintained, result.is_err());
         if let Err(error) = &result
             && !was_unmaintained

@@ -150,9 +150,9 @@ impl LocalStore {
 
     /// Returns whether this is an archive of which the other live `archives` have no complete copy.
     pub(crate) fn has_only_copy(&self, archives: &Archives) -> bool {
-        let store = self.writer.store();
-        let health = store.health();
-        let mut used = health.rules.iter().filter(|rule| rule.bytes > 0);
+        let has_new_messages = self.monitor.has_new_messages();
+        let health = self.writer.store().health();
+        let mut used = health.rules.iter().filter(|rule| has_new_messages || rule.bytes > 0);
         used.any(|rule| !self.monitor.is_copied(&rule.channels, archives))
     }
 

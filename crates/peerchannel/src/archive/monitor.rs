@@ -25,6 +25,8 @@ struct State {
     sync_time: Duration,
     /// When the archive began copying from other archives. `None` once it has caught up.
     behind_since: Option<Instant>,
+    /// Whether messages were stored since the last maintenance, so that the store's health does not count them.
+    has_new_messages: bool,
     stage: Stage,
     copied_messages: u64,
     missing_messages: u64,
@@ -58,6 +60,18 @@ impl Monitor {
         let mut state = self.lock();
         state.syncs += 1;
         state.sync_time += time;
+    }
+
+    pub(super) fn note_messages(&self) {
+        self.lock().has_new_messages = true;
+    }
+
+    pub(super) fn note_maintained(&self) {
+        self.lock().has_new_messages = false;
+    }
+
+    pub(super) fn has_new_messages(&self) -> bool {
+        self.lock().has_new_messages
     }
 
     pub(super) fn note_alone(&self) {

@@ -227,7 +227,6 @@ async fn archives_that_are_replaced_as_soon_as_each_has_caught_up_keep_every_mes
             .unwrap();
     }
     site.stop(shop).await;
-    wait(2).await;
     for machine in ["second hub", "third hub"] {
         assert!(old.has_only_copy());
         let new =

@@ -406,7 +406,7 @@ class StoreStatus:
     lag: float
     """How long it has been catching up with other archives."""
     is_caught_up: bool = True
-    """An archive has copied the other live archives once. Until then, none of them should be stopped."""
+    """An archive has copied the other live archives once. Until then, stop none of them."""
 
 
 @dataclass(frozen=True, kw_only=True)
