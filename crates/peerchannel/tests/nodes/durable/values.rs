@@ -485,10 +485,11 @@ async fn resumed_reader_ignores_an_older_value_from_a_stale_archive() {
         let mut reader =
             later.channel("v").subscribe().resume_latest(reader.cursor().unwrap()).await.unwrap();
         let Some(Incoming::Incomplete(report)) = within(reader.next()).await else { panic!("no report") };
+        assert_eq!(report.reason, IncompleteReason::ArchiveReplaced);
         if other_keys > 0 {
+            let Some(Incoming::Incomplete(report)) = within(reader.next()).await else { panic!("no report") };
             assert_eq!(report.reason, IncompleteReason::HistoryUnanswered);
         } else {
-            assert_eq!(report.reason, IncompleteReason::ArchiveReplaced);
             expect_nothing(&mut reader).await;
             write(&ann, "4").await;
             expect(&mut reader, [4]).await;
