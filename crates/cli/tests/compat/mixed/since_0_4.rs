@@ -93,13 +93,16 @@ fn paused_group_resumes_and_keeps_its_delayed_job(operator: Build, worker: Build
     };
 
     operate("publish m delayed --channel c --due 24h --stored 1");
-    let first = start_worker();
+    // A worker of 0.4.0 that has run no job may stop before it has saved the group.
+    operate("publish m first --channel c --stored 1");
+    let mut first = start_worker();
+    first.send(&json!({ "cmd": "ack", "job": first.wait("job", ONLINE).event["job"] }));
     first.wait("consumer_stopped", ONLINE);
     operate("group pause m --group g");
     operate("publish m due --channel c --stored 1");
     let paused = start_worker();
     paused.wait("consumer_stopped", ONLINE);
-    assert_eq!([first.all("job"), paused.all("job")].concat(), Vec::<Value>::new());
+    assert_eq!(fields(&[first.all("job"), paused.all("job")].concat(), &["payload"]), [json!(["first"])]);
 
     operate("group resume m --group g");
     let mut resumed = start_worker();
@@ -108,5 +111,5 @@ fn paused_group_resumes_and_keeps_its_delayed_job(operator: Build, worker: Build
     assert_eq!(fields(&resumed.all("job"), &["payload"]), [json!(["due"])]);
     let listed: Value = serde_json::from_str(&operate("groups m --json")).unwrap();
     let groups = listed["groups"].as_array().unwrap();
-    assert_eq!(fields(groups, &["acknowledged", "backlog", "scheduled"]), [json!([1, 1, 1])]);
+    assert_eq!(fields(groups, &["acknowledged", "backlog", "scheduled"]), [json!([2, 1, 1])]);
 }
