@@ -69,8 +69,8 @@ const UNREAD_MAX: usize = 1024;
 
 /// A command from the `Contents` handle.
 pub(crate) enum Command {
-    /// Offers an object to the member `with`, or to all members if `None`.
-    Share { object: Arc<Object>, with: Option<NodeId> },
+    /// Offers an object to the member `with`, or to all members if `None`. `time` is that of the call.
+    Share { object: Arc<Object>, with: Option<NodeId>, time: i64 },
 }
 
 enum Done {
@@ -157,7 +157,7 @@ impl Exchange {
         loop {
             tokio::select! {
                 command = commands.recv(), if !self.is_recording => match command {
-                    Some(Command::Share { object, with }) => self.share(object, with),
+                    Some(Command::Share { object, with, time }) => self.share(object, with, time),
                     None => break,
                 },
                 Ok(place) = events.reserve(), if !self.unread.is_empty() => {

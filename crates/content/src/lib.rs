@@ -254,7 +254,8 @@ impl Contents {
     /// [`Left`] if this node has left the mesh.
     pub async fn offer_source(&self, source: Source, to: Option<NodeId>) -> Result<Info, Left> {
         let info = source.info().clone();
-        self.commands.send(Command::Share { object: source.object, with: to }).await.map_err(|_| Left)?;
+        let share = Command::Share { object: source.object, with: to, time: disk::now() };
+        self.commands.send(share).await.map_err(|_| Left)?;
         Ok(info)
     }
 

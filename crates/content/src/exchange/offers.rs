@@ -9,7 +9,6 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{Done, Exchange, blocking};
-use crate::disk;
 use crate::event::ContentEvent;
 use crate::frames::News;
 use crate::give::give;
@@ -24,8 +23,8 @@ const SHARED_READ: u32 = 0o044;
 
 impl Exchange {
     /// Offers an object to the member `with`, or to all members if `None`.
-    pub(super) fn share(&mut self, object: Arc<Object>, with: Option<NodeId>) {
-        let time = after(self.last_offered.get(&object.info.name).copied(), disk::now());
+    pub(super) fn share(&mut self, object: Arc<Object>, with: Option<NodeId>, called: i64) {
+        let time = after(self.last_offered.get(&object.info.name).copied(), called);
         let Some(folder) = self.options.folder.clone().filter(|_| self.options.replace) else {
             return self.announce_offer(object, with, time);
         };

@@ -2,8 +2,9 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::SystemTime;
 
-use peerchannel_content::{ContentEvent, ContentOptions};
+use peerchannel_content::{ContentEvent, ContentOptions, Source};
 
 use super::{Member, NOWHERE};
 
@@ -114,4 +115,20 @@ async fn replaced_folder_is_never_missing() {
     }
     drop(running);
     assert!(reader.join().unwrap());
+}
+
+#[tokio::test]
+async fn offer_is_dated_before_the_call_returns() {
+    let ann = Member::join("ann", NOWHERE, |_| ContentOptions::default()).await;
+    let source = Source::read(ann.file("app", 1).0).await.unwrap();
+    let mut bob = Member::join("bob", &ann.at(), replacing).await;
+    ann.contents.offer_source(source, None).await.unwrap();
+    let returned = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_nanos();
+    bob.received().await;
+
+    // A record begins with the time of its offer.
+    let records = fs::read_dir(bob.folder.path().join(".peerchannel-versions")).unwrap();
+    let texts = records.filter_map(|entry| fs::read_to_string(entry.unwrap().path()).ok());
+    let times: Vec<u128> = texts.filter_map(|text| text.split(' ').next()?.parse().ok()).collect();
+    assert!(matches!(times[..], [offered] if offered <= returned), "{times:?}, {returned}");
 }
