@@ -83,6 +83,7 @@ mod stalls;
 mod follow;
 mod schedule;
 mod search;
+mod shortfall;
 
 mod machine;
 mod surveyor;

@@ -23,6 +23,7 @@ use crate::plain::Plain;
 use crate::positions::Positions;
 use crate::predecessors::{Now, Predecessors};
 use crate::question::{GRACE, Question, Recall};
+use crate::shortfall::{self, Selected};
 use crate::survey::{Offer, Survey};
 use crate::time::millis;
 
@@ -44,7 +45,8 @@ pub(crate) struct Planner {
     /// The state that decides where catch-up starts. `None` if the subscription requested history.
     plain: Option<Plain>,
     predecessors: Predecessors,
-    is_widened: bool,
+    /// The number by which `window` exceeds a request for the last N messages.
+    widened_by: u32,
     /// A request for the last N messages for which the sources had too few. Kept until an archive answers.
     unfilled: Option<Window>,
     /// When the subscription began, or the start time of the cursor that it resumes, in ms since 1970.
@@ -75,7 +77,7 @@ impl Planner {
             positions: Positions::new(cursor),
             plain: None,
             predecessors: Predecessors::default(),
-            is_widened: false,
+            widened_by: 0,
             is_unsurveyed: false,
             is_calibrated: false,
             unfilled: None,
@@ -287,14 +289,15 @@ impl Planner {
     /// Extends a request for the last N messages, so that messages published since the subscription began do
     /// not count towards N. Returns `true`, at most once, if the caller must query the sources again.
     pub(crate) fn widen(&mut self, survey: &Survey, cut: &Cut, arrivals: &Cut) -> bool {
-        let (Some(Window::Last(count @ 1..)), false) = (self.window, self.is_widened) else { return false };
+        let (Some(Window::Last(count @ 1..)), 0) = (self.window, self.widened_by) else { return false };
         let live = survey.streams.iter().filter_map(|(stream, offers)| {
             offers.iter().map(Offer::end).max()?.get().checked_sub(live_after(stream, cut, arrivals)?.get())
         });
         let live = u32::try_from(live.fold(0, u64::saturating_add)).unwrap_or(u32::MAX);
-        self.window = Some(Window::Last(count.saturating_add(live)));
-        self.is_widened = live > 0;
-        self.is_widened
+        let widened = count.saturating_add(live);
+        self.window = Some(Window::Last(widened));
+        self.widened_by = widened - count;
+        self.widened_by > 0
     }
 
     /// Drafts the ranges to read, oldest first. Changes no state, so it can be repeated with newer listings.
@@ -309,6 +312,17 @@ impl Planner {
             Some(Window::Last(count)) => choose_leader(&streams, survey.sources.len(), count),
             Some(Window::Since(ms)) => (None, ms),
             None => (None, u64::MAX),
+        };
+        // With archives, all selected messages count as history.
+        let filled = match (self.window, leader) {
+            (Some(Window::Last(count)), Some(leader)) if !survey.may_be_archived() => {
+                let selected = streams.iter().filter_map(|(stream, offers)| {
+                    let offer = offers.iter().find(|offer| offer.source == leader)?;
+                    Some(Selected::new(stream, offer, live_after(stream, cut, arrivals)))
+                });
+                shortfall::fill(selected.collect(), count - self.widened_by)
+            }
+            _ => Cut::new(),
         };
         for (stream, offers) in streams {
             let known = cut.get(&stream).copied();
@@ -336,7 +350,8 @@ impl Planner {
                         }
                         _ => None,
                     };
-                    earliest.into_iter().chain(live_after).fold(windowed, Sequence::min)
+                    let filled = filled.get(&stream).copied();
+                    [earliest, live_after, filled].into_iter().flatten().fold(windowed, Sequence::min)
                 }
             };
             tracing::trace!(?stream, ?known, %read, %end, ?offers, "history placed a stream");

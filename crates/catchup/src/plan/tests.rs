@@ -61,6 +61,23 @@ fn last_n_messages_are_chosen_by_most_up_to_date_source() {
 }
 
 #[test]
+fn earlier_messages_replace_the_selected_ones_that_arrive_live() {
+    let first_messages = |rows: &[Row<'_>], cut: &[(u8, u64)]| {
+        let mut planner = Planner::new(stream(0).channel, History::Last(8), NOW_MS, None);
+        let cut = cut.iter().map(|(origin, at)| (stream(*origin), seq(*at))).collect();
+        let mut survey = survey(rows);
+        survey.sources = vec![(Source::memory(None), None); 2];
+        let (parts, _) = planner.adopt(planner.draft(&mut survey, &cut, &Cut::new()), &cut);
+        let first = |part: &Part| (part.stream.origin.as_bytes()[0], part.read.get() + 1);
+        parts.iter().map(first).collect::<BTreeMap<_, _>>()
+    };
+    let busy: [Row<'_>; 2] = [(0, 1, &[1, 20], Some(17)), (0, 2, &[1, 30], Some(27))];
+    assert_eq!(first_messages(&busy, &[(1, 17), (2, 29)]), [(1, 14), (2, 26)].into());
+    let new_and_idle: [Row<'_>; 2] = [(0, 1, &[1, 20], None), (0, 2, &[1, 9], Some(2))];
+    assert_eq!(first_messages(&new_and_idle, &[(1, 20), (2, 3)]), [(1, 16), (2, 1)].into());
+}
+
+#[test]
 fn replay_of_zero_messages_still_fetches_those_that_the_core_has_not_received() {
     assert_eq!(plan(History::Last(0), &[(0, 1, &[1, 8], None)], &[(1, 6)]).0, [(1, 7, 8)]);
 }

@@ -250,7 +250,14 @@ impl Fetch {
                     None if cursor.positions.len() < CURSOR_STREAMS_MAX => Sequence::ZERO.next(),
                     None => range.first(),
                 },
-                Wanted::Last(_) | Wanted::Since(_) => range.first(),
+                Wanted::Last(_) => {
+                    // The listed messages after the cut arrive live, so as many earlier ones take their place.
+                    let cut = self.cut.get(&key).copied().unwrap_or(range.last());
+                    let live = range.last().get().saturating_sub(cut.get());
+                    let before = range.first().previous().get().saturating_sub(live);
+                    Sequence::new(before).unwrap_or_default().next()
+                }
+                Wanted::Since(_) => range.first(),
                 Wanted::Latest => {
                     values.entry(key).or_default().push((range.last(), range.last()));
                     continue;

@@ -271,3 +271,29 @@ async fn reader_gets_all_latest_values_even_if_they_exceed_its_queue_size() {
         assert_eq!(next_message(&mut inbox).await.key_text(), key);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn last_messages_are_complete_while_new_ones_keep_arriving() {
+    for pattern in ["log", "+"] {
+        let (network, ann, _bob) = simulated_pair().await;
+        publish(&ann, 0..100).await;
+        let ticker = tokio::spawn(async move {
+            for number in 100..3000_u32 {
+                ann.channel("log").publish(number.to_string()).await.unwrap();
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        });
+        let cy = join_late(simulated(&network, 3)).await;
+        let inbox = if pattern == "log" {
+            cy.channel("log").subscribe()
+        } else {
+            cy.subscribe_matching(pattern).unwrap()
+        };
+        let mut inbox = inbox.history(History::Last(50)).await.unwrap();
+        let seen = read(&mut inbox, 100).await;
+        let first = seen[0].0;
+        let expected = [numbered(first..first + 50, true), numbered(first + 50..first + 100, false)];
+        assert_eq!(seen, expected.concat(), "{pattern}");
+        ticker.abort();
+    }
+}

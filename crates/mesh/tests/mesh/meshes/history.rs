@@ -165,6 +165,8 @@ fn subscriber_resumes_from_cursor_after_restart() {
         }
     };
     publish(&mut world, 10);
+    // A message from just before a join may count as live.
+    world.run_for(SECOND);
     world.start(3);
     let mut subscriber = Subscriber::new(&mut world, 3, History::Last(4));
     world.run_for(2 * SECOND);

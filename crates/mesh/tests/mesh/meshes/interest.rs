@@ -68,7 +68,7 @@ fn late_subscriber_gets_history_and_live_messages() {
     };
     let past: Vec<usize> = world.members[late].histories[&token].items.iter().map(text).collect();
     // Messages after the last position that the member had seen are delivered live, not as history.
-    assert_eq!(past, (150..first).collect::<Vec<_>>());
+    assert_eq!(past, (first - 50..first).collect::<Vec<_>>());
     assert_eq!(world.gaps(), 0);
 }
 
