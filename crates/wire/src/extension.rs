@@ -139,6 +139,8 @@ pub struct PeerStatus {
     pub forgotten_age: Option<Duration>,
     /// The age up to which the neighbor, or a node that relies on it, may lack messages that the receiver has.
     pub missed_age: Option<Duration>,
+    /// The size of the largest message that the neighbor accepts in chunks, in bytes, if it states one.
+    pub message_max: Option<u64>,
 }
 
 /// The position of a stream, with the age of some of its messages.
@@ -216,6 +218,7 @@ impl Extension {
                 uptime_us: micros(status.uptime),
                 forgotten_age_us: status.forgotten_age.map(micros),
                 missed_age_us: status.missed_age.map(micros),
+                message_max: status.message_max,
             }),
             Self::Timelines { streams, ends_baseline } => Kind::Timelines(proto::Timelines {
                 streams: streams.iter().map(StreamTimeline::to_proto).collect(),
@@ -276,6 +279,7 @@ impl Extension {
                 uptime: Duration::from_micros(status.uptime_us),
                 forgotten_age: status.forgotten_age_us.map(Duration::from_micros),
                 missed_age: status.missed_age_us.map(Duration::from_micros),
+                message_max: status.message_max,
             }),
             Kind::Timelines(list) => {
                 limit("timelines", list.streams.len(), EXTENSION_STREAMS_MAX)?;

@@ -22,8 +22,7 @@ Without MESSAGE or --file, each line of stdin is one message.
 
 Exits 0 when a long-running member (such as `subscribe` or `node`, but not another `publish`) has
 acknowledged all messages, otherwise 1 with a list of the unacknowledged ones.
-With --delivered it exits 0 when every member has them. Use that for messages above 16 MiB: a neighbor
-whose hold_back_bytes is smaller acknowledges them and reports a gap.
+With --delivered it exits 0 when every member has them.
 With --stored K it exits 0 when K archives have synced them to disk.
 With --outbox DIR or --store DIR, unacknowledged messages stay there and the exit status is 0. The next run
 with that folder sends them first, even without input. A run with --stored exits 1 instead, and keeps

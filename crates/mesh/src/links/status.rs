@@ -71,6 +71,7 @@ pub(crate) struct NeighborStatus {
     absences: u8,
     /// The start of the longest absence that this node claims towards the neighbor.
     claimed: Option<Moment>,
+    message_max: Option<u64>,
     transient: bool,
     leaving: bool,
 }
@@ -85,6 +86,7 @@ impl NeighborStatus {
     pub(crate) fn update(&mut self, now: Time, status: PeerStatus) -> Option<Missed> {
         (self.transient, self.leaving) = (!status.custodian, status.leaving);
         self.forgotten = status.forgotten_age.map(|age| Moment::at(now).minus(age));
+        self.message_max = status.message_max;
         let first = self.joined_by.is_none();
         self.joined_by.get_or_insert(Moment::at(now).minus(status.uptime));
 
@@ -185,6 +187,11 @@ impl NeighborStatus {
 
     pub(crate) fn is_joining(&self) -> bool {
         self.arrival == Arrival::Joining
+    }
+
+    /// Returns whether the neighbor has stated that it refuses a message of `size` bytes that is sent in chunks.
+    pub(crate) fn refuses(&self, size: usize) -> bool {
+        self.message_max.is_some_and(|max| size as u64 > max)
     }
 
     pub(crate) const fn is_custodian(&self) -> bool {

@@ -10,7 +10,7 @@ use peerchannel_wire::{ChannelName, Features, Position, Sequence, StreamId, Stre
 use super::channels::SEPARATE_CALLS_MAX;
 use super::receipts::lag::Lag;
 use super::{Env, PublishEvent, Publisher};
-use crate::broadcast::broadcast_env;
+use crate::broadcast::{broadcast_env, is_sent_in_chunks};
 use crate::context::{Context, Leaving, Paced, Timer, TokenBucket};
 use crate::input::LinkId;
 use crate::links::{Level, Link, Links};
@@ -51,6 +51,8 @@ pub(crate) struct Receiver {
     /// A neighbor without `Features::CUSTODY` sends no such requests. In that case, the bucket limits how
     /// often this node asks for the neighbor's stream positions.
     requests: TokenBucket,
+    /// Whether the log has said that the neighbor refuses a message as too large.
+    has_refused: bool,
 }
 
 impl Default for Receiver {
@@ -63,6 +65,7 @@ impl Default for Receiver {
             calls: TokenBucket::default(),
             also_called: None,
             requests: TokenBucket::default(),
+            has_refused: false,
         }
     }
 }
@@ -204,10 +207,42 @@ impl Publisher {
         self.update_in_flight(env, now, acked.iter().map(|(channel, _)| *channel));
         if from_custodian {
             for (channel, through) in acked {
+                let through = self.before_refused(env, id, channel, through);
                 self.commit(env, now, channel, through);
             }
         }
         self.after_acknowledgement(env, now);
+    }
+
+    /// Limits a neighbor's acknowledgement to the messages before the first uncommitted one that is too large for it.
+    /// It has acknowledged that one as a gap.
+    fn before_refused(
+        &mut self,
+        env: &Env<'_>,
+        id: LinkId,
+        channel: &ChannelName,
+        through: Sequence,
+    ) -> Sequence {
+        let Some(link) = env.links.get(id) else { return through };
+        let is_refused = |size| is_sent_in_chunks(size) && link.status.refuses(size);
+        let committed = self.publishing.position(channel, |own| own.committed).unwrap_or(through);
+        if committed >= through || !is_refused(env.cx.config.max_message) {
+            return through;
+        }
+        let stream = env.cx.own_stream(channel);
+        let mut batches =
+            env.store.between(&stream, committed.next(), through).map(|retained| &retained.batch);
+        let Some(refused) = batches.find(|batch| is_refused(batch.largest_payload())) else { return through };
+        if !std::mem::replace(&mut self.peers.of_mut(link).has_refused, true) {
+            tracing::warn!(
+                neighbor = %link.peer.short(),
+                channel = channel.as_str(),
+                size = refused.largest_payload(),
+                "a neighbor has refused a message as too large, so only another custodian can commit it and the \
+                 later ones: raise max_message on that member"
+            );
+        }
+        refused.first().previous()
     }
 
     /// Marks a channel's local messages up to `through` as committed, because a custodian has them. Returns

@@ -259,6 +259,11 @@ impl Store {
         Some(&self.rings.get(stream)?.find(sequence)?.retained)
     }
 
+    /// Returns the first and the last retained message of a stream, if none between them is missing.
+    pub(crate) fn whole_span(&self, stream: &StreamId) -> Option<(Sequence, Sequence)> {
+        self.rings.get(stream)?.whole_span()
+    }
+
     /// Returns the value that [`kept`](Self::kept) had before a retained message was added.
     pub(crate) fn kept_before(&self, stream: &StreamId, sequence: Sequence) -> Option<u64> {
         Some(self.rings.get(stream)?.find(sequence)?.age)

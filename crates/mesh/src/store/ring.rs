@@ -22,6 +22,8 @@ pub(super) struct Entry {
 pub(super) struct Ring {
     /// Keyed by the first sequence number of the batch.
     entries: BTreeMap<Sequence, Entry>,
+    /// The number of messages in all batches.
+    messages: u64,
     /// The publish time of the last batch. Cached, because a history request ranks all streams by it.
     newest_ms: u64,
     /// The position in the store's insertion order at which eviction last skipped this stream, or 0.
@@ -30,12 +32,16 @@ pub(super) struct Ring {
 
 impl Ring {
     pub(super) fn insert(&mut self, entry: Entry) {
-        self.entries.insert(entry.retained.batch.first(), entry);
+        self.messages += entry.retained.batch.count() as u64;
+        if let Some(replaced) = self.entries.insert(entry.retained.batch.first(), entry) {
+            self.messages -= replaced.retained.batch.count() as u64;
+        }
         self.update_newest();
     }
 
     pub(super) fn remove(&mut self, first: Sequence) -> Option<Retained> {
         let entry = self.entries.remove(&first)?;
+        self.messages -= entry.retained.batch.count() as u64;
         self.update_newest();
         Some(entry.retained)
     }
@@ -52,6 +58,13 @@ impl Ring {
     /// Returns the batch that holds a message.
     pub(super) fn find(&self, sequence: Sequence) -> Option<&Entry> {
         self.range(..=sequence).next_back().filter(|entry| entry.retained.batch.last() >= sequence)
+    }
+
+    /// Returns the first and the last message, if none between them is missing.
+    pub(super) fn whole_span(&self) -> Option<(Sequence, Sequence)> {
+        let first = self.iter().next()?.retained.batch.first();
+        let last = self.iter().next_back()?.retained.batch.last();
+        (last.get() - first.previous().get() == self.messages).then_some((first, last))
     }
 
     /// Returns the position of this stream's first batch in the store's eviction order.

@@ -353,3 +353,23 @@ async fn history_tells_whether_the_archive_has_evicted_a_part_of_it() {
         assert_eq!(read_evicted(&mut site, channel, recent).await, (1, false), "{channel}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn custodian_leaves_without_a_warning_once_its_many_batches_are_copied() {
+    // After an hour, a newcomer does not follow the stream.
+    for minutes in [0, 65] {
+        let mut site = Site::new(Access::Open).await;
+        let ann = site.start("ann").await;
+        let script = site.join("script").role(Role::Transient).await.unwrap();
+        for _ in 0..1500 {
+            within(script.channel("orders").publish(vec![0; 2000]).await.unwrap().committed()).await.unwrap();
+        }
+        site.stop(script).await;
+        wait(minutes * 60 + 1).await;
+        let _bob = site.start("bob").await;
+        wait(30).await;
+        // Sending the messages again would take seconds.
+        site.network.set_line(ann.local_address(), 1_000_000, 1_000_000);
+        assert_eq!(ann.leave_within(Duration::from_secs(1)).await, Ok(()), "{minutes}");
+    }
+}

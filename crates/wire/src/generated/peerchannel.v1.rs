@@ -1801,6 +1801,9 @@ pub struct PeerStatus {
     /// The sender, or a neighbor that relies on it, may lack the receiver's messages up to this age.
     #[prost(uint64, optional, tag = "6")]
     pub missed_age_us: ::core::option::Option<u64>,
+    /// The size of the largest message that the sender accepts in chunks, in bytes.
+    #[prost(uint64, optional, tag = "7")]
+    pub message_max: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Timelines {

@@ -116,6 +116,11 @@ impl Backfills {
 }
 
 fn retained_through(retention: &Store, stream: &StreamId, after: Sequence) -> Sequence {
+    if let Some((first, last)) = retention.whole_span(stream)
+        && first <= after.next()
+    {
+        return last.max(after);
+    }
     let next = |after: &Sequence| retention.find(stream, after.next()).map(|retained| retained.batch.last());
     std::iter::successors(Some(after), next).take(STEP_MAX).last().unwrap_or(after)
 }

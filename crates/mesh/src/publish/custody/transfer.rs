@@ -112,6 +112,7 @@ impl Publisher {
         let mut status = env.broadcast.absence().status(now, own.max(forgotten));
         status.missed_age = link.status.claimed().map(|since| Moment::at(now).since(since));
         status.custodian = self.custody.is_custodian();
+        status.message_max = Some(env.cx.config.hold_back_bytes as u64);
         status.leaving = env.cx.leaving != Leaving::No;
         env.links.send_extension(env.cx, id, &Extension::Status(status));
     }
@@ -329,13 +330,12 @@ impl Publisher {
     /// Returns the last sequence number up to which this node has received `range` without a hole.
     fn received(&self, env: &Env<'_>, range: &StreamRange) -> Sequence {
         let (position, whole_after) = env.broadcast.streams().position_and_gap(env.cx, range.stream());
-        // Skipped messages count only if they were backfilled into retention.
-        let fetched = if whole_after < range.first() {
-            whole_after
-        } else {
-            self.custody.backfills.through(range, env.store)
-        };
-        range.last().min(if fetched >= whole_after { position } else { fetched })
+        if whole_after < range.first() && position > Sequence::ZERO {
+            return range.last().min(position);
+        }
+        // Messages that were skipped, or whose stream this node does not follow, count if they are in retention.
+        let retained = self.custody.backfills.through(range, env.store);
+        range.last().min(if retained >= whole_after { position.max(retained) } else { retained })
     }
 
     /// Pulls the messages in `range` from a leaving neighbor, so that this node can take custody of them.

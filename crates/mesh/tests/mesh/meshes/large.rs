@@ -202,6 +202,32 @@ fn receiver_reports_a_gap_for_a_message_above_its_size_limit() {
 }
 
 #[test]
+fn message_is_committed_only_by_a_custodian_that_accepts_its_size() {
+    let mut world = World::new(3, &config(4 * MIB));
+    world.members[1].config = config(MIB);
+    world.members[1].config.hold_back_bytes = 2 * MIB;
+    for index in 0..3 {
+        world.members[index].bootstrap = (0..index).collect();
+    }
+    let has_committed = |world: &World, sequence: u64| {
+        world.saw(0, |event| matches!(event, Event::Committed { through, .. } if through.get() >= sequence))
+    };
+    world.start(0);
+    world.start(1);
+    world.run_for(Duration::from_secs(5));
+    for message in [body(2 * MIB, 1), body(3 * MIB, 2), body(9, 3)] {
+        publish(&mut world, 0, "c", &message);
+        world.run_for(Duration::from_secs(2));
+    }
+    assert_eq!(bodies(&world, 1), [body(2 * MIB, 1), body(9, 3)]);
+    assert!(has_committed(&world, 1) && !has_committed(&world, 2));
+
+    world.start(2);
+    world.run_until(Duration::from_secs(10), "the commit", |world| has_committed(world, 3));
+    assert_eq!(bodies(&world, 2), [body(3 * MIB, 2), body(9, 3)]);
+}
+
+#[test]
 fn filter_runs_before_large_message_is_forwarded() {
     let mut world = World::line(3, false);
     world.run_for(Duration::from_secs(5));
