@@ -218,11 +218,6 @@ impl Host {
         self.archive.iter().flat_map(|store| store.rules().channels())
     }
 
-    /// Returns whether this node needs no neighbor to empty its outbox: it is standalone, and archives every channel.
-    pub(crate) fn is_own_archive(&self) -> bool {
-        self.is_standalone() && self.archived().any(|kept| *kept == Channels::All)
-    }
-
     pub(crate) const fn is_standalone(&self) -> bool {
         self.config.standalone
     }

@@ -34,7 +34,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use peerchannel_mesh::{PublishError as Rejection, Published};
 use peerchannel_store::{OutboxMessage, Store, StoreError};
 use peerchannel_wire::limits::KEY_MAX;
-use peerchannel_wire::{ChannelName, Sequence, StreamId};
+use peerchannel_wire::{ChannelName, Channels, Sequence, StreamId};
 use tokio::sync::{Notify, watch};
 
 use self::backlog::{Backlog, Queue};
@@ -53,6 +53,9 @@ use crate::types::{Left, MeshEvent, PublishError, StoreOptions};
 /// While the node is online, `publish` waits for a short queue to drain and then sends its message directly.
 /// If it appended to the queue instead, a steady publisher would keep the queue from ever emptying.
 const SHORT_QUEUE: u64 = 256;
+
+/// Number of ids that one read of the outbox's index covers, which bounds its memory.
+const INDEX_PAGE: u64 = 65_536;
 
 pub(crate) struct Outbox {
     writer: Arc<Writer>,
@@ -139,6 +142,29 @@ impl Outbox {
             publish_ready: Notify::new(),
             emptied: watch::Sender::default(),
         })
+    }
+
+    /// Returns whether this node needs no neighbor to empty the outbox: it is standalone, and archives the channels of
+    /// all entries. Such a node adds no entries.
+    async fn is_archived_locally(&self, host: &Host) -> bool {
+        if !host.is_standalone() {
+            return false;
+        }
+        let kept: Vec<Channels> = host.archived().cloned().collect();
+        if kept.contains(&Channels::All) {
+            return true;
+        }
+        let end = self.inherited;
+        let has_only_kept = move |store: &Store| {
+            for first in (0..end).step_by(INDEX_PAGE as usize) {
+                let page = store.outbox_index(first..end.min(first + INDEX_PAGE))?;
+                if !page.iter().all(|(_, channel, _)| kept.iter().any(|kept| kept.contains(channel))) {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        };
+        self.writer.read(has_only_kept).await.unwrap_or(false)
     }
 
     /// Publishes a message. If the node is offline or earlier messages are still queued, the message may be

@@ -45,12 +45,13 @@ struct Row {
 }
 
 pub(super) async fn run(host: &Arc<Host>, outbox: &Outbox) -> Result<(), Left> {
+    let needs_neighbor = !outbox.is_archived_locally(host).await;
     loop {
         if outbox.lock().backlog.begin_page().is_empty() {
             outbox.queued.notified().await;
             continue;
         }
-        if !host.is_own_archive() {
+        if needs_neighbor {
             host.watches().wait_for(|readiness| readiness.online).await?;
         }
         if host.is_online() {

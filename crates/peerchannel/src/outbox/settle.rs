@@ -45,9 +45,10 @@ impl Settler {
         let mut peers = self.host.watches().peers();
         let mut surveys = Surveys::default();
         let mut stale_at = Instant::now();
+        let is_own_archive = self.outbox.is_archived_locally(&self.host).await;
         loop {
             // Until the member table is loaded, the mesh appears to have no archive.
-            if self.host.is_own_archive() {
+            if is_own_archive {
                 self.host.can_replay().await?;
             } else {
                 self.host.settled().await?;

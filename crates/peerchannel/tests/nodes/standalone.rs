@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerchannel::{History, JoinError, Mesh, SimulatedDisk, StoreOptions};
+use peerchannel::{History, JoinError, Limits, Mesh, SimulatedDisk, StoreOptions};
 use peerchannel_work::Group;
 use tokio::time::sleep;
 
@@ -73,6 +73,24 @@ async fn consumer_group_runs_on_a_standalone_node_and_restarts_without_its_progr
         job.ack();
         within(consumer.close()).await.unwrap();
         within(group.delete_progress()).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn standalone_archive_empties_its_outbox_if_it_keeps_the_channels_in_it() {
+    for (kept, is_emptied) in [("orders", true), ("other", false)] {
+        let (mut world, disk) = (World::new(), SimulatedDisk::default());
+        let script = world.behind(None, "script").store_with(StoreOptions::on_disk(disk.clone()));
+        let script = script.await.unwrap();
+        script.channel("orders").publish("order").await.unwrap();
+        script.leave().await;
+
+        let store =
+            StoreOptions::on_disk(disk.crash(|| false)).keep(kept.parse().unwrap(), Limits::default());
+        let alone = world.behind(None, "alone").standalone().store_with(store).await.unwrap();
+        let flushed = tokio::time::timeout(Duration::from_secs(60), alone.flush_outbox()).await;
+        assert_eq!(flushed.is_ok(), is_emptied, "{kept}");
+        assert_eq!(texts(&alone, History::Last(10)).await.len(), usize::from(is_emptied));
     }
 }
 
