@@ -1,6 +1,7 @@
 //! Tracking of the messages that a command lost or did not print. Such losses cause warnings on stderr and
 //! determine the exit status.
 
+use std::io::{IsTerminal as _, stderr, stdout};
 use std::time::{Duration, Instant};
 
 use peerchannel::{Incoming, IncompleteReason};
@@ -47,10 +48,9 @@ impl Losses {
             Incoming::Incomplete(report) => self.incomplete = Some(report.reason),
             _ => return,
         }
-        if self.is_unthrottled
-            || self.awaits_key
-            || self.warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL)
-        {
+        let is_due = self.awaits_key || self.warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
+        // A terminal already shows the report that is printed on stdout.
+        if self.is_unthrottled || (is_due && !(stdout().is_terminal() && stderr().is_terminal())) {
             self.warned = Some(Instant::now());
             tell(&format!("warning: {incoming}"));
         }
@@ -61,8 +61,10 @@ impl Losses {
     }
 
     /// Records that nothing is lost because of the archives that did not answer.
-    pub(crate) const fn note_recovered(&mut self) {
-        self.is_unanswered = false;
+    pub(crate) fn note_recovered(&mut self) {
+        if std::mem::take(&mut self.is_unanswered) {
+            tell("note: the archives have answered since, so nothing is missing because of them");
+        }
     }
 
     /// Records that the process is stopping before all received messages were written.

@@ -42,6 +42,10 @@ impl Terminal {
         common::eventually(text, ONLINE, || self.seen.lock().unwrap().contains(text));
     }
 
+    pub(crate) fn text(&self) -> String {
+        self.seen.lock().unwrap().clone()
+    }
+
     /// Types `/quit`, and returns all that was written to the terminal.
     pub(super) fn quit(mut self) -> String {
         self.process.send_line("/quit\r");

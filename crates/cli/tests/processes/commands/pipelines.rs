@@ -89,6 +89,22 @@ fn raw_output_reports_every_gap_on_stderr() {
     assert_eq!(ran.stderr.matches("message missing from").count(), 2, "{}", ran.stderr);
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn terminal_shows_a_gap_once() {
+    let place = Place::open();
+    let mut ann = place.node("ann", &[]);
+    let mut subscribe = at(&place, &ann.addr(), &["sub", "m", "--channel", "c", "--count", "1"]);
+    subscribe.args(["--tuning", "max_message=1000", "--tuning", "hold_back_bytes=100000"]);
+    let Some(terminal) = crate::chat::terminal::Terminal::run(&subscribe) else { return };
+    ann.wait("online", ONLINE);
+    for payload in [&"x".repeat(300_000), "one"] {
+        ann.send(&json!({ "cmd": "publish", "channel": "c", "payload": payload }));
+    }
+    terminal.wait("1 message was lost");
+    assert_eq!(terminal.text().matches("message missing from").count(), 1, "{}", terminal.text());
+}
+
 #[test]
 fn message_can_be_passed_as_argument() {
     let place = Place::open();
