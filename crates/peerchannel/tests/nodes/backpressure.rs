@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
-use peerchannel::{Config, Mesh};
+use peerchannel::{Config, Mesh, Role};
 use tokio::time::{Instant, sleep};
 
 use crate::lines::{Homes, RATE, address};
 use crate::seeded::seeded;
-use crate::world::next_message;
+use crate::world::{World, next_message};
 
 const SIZE: usize = 2000;
 
@@ -77,6 +77,36 @@ fn publisher_waits_for_a_lossless_subscription_to_many_channels() {
             tokio::join!(publish(&homes, channels, MESSAGES), read);
         }
     });
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn publisher_of_many_channels_waits_for_a_selective_reader_that_is_not_its_neighbor() {
+    const MESSAGES: u32 = 8000;
+    let mut world = World::new();
+    let publisher = world.behind(None, "publisher").config(small()).role(Role::Custodian).await.unwrap();
+    let gateway =
+        world.behind(Some(&publisher), "gateway").config(small()).role(Role::Custodian).await.unwrap();
+    let mut config = small();
+    config.mesh.selective = true;
+    let distant = world.behind(Some(&gateway), "distant").config(config).await.unwrap();
+    world.network.block(publisher.local_address(), distant.local_address());
+    let mut reader = distant.subscribe_matching("c/1/#").unwrap().lossless();
+    sleep(Duration::from_secs(15)).await;
+    let publish = async {
+        for number in 0..MESSAGES {
+            let channel = publisher.channel(format!("c/{}/{}", number % 2, number % 200));
+            channel.publish(vec![0; SIZE]).await.unwrap();
+        }
+    };
+    let read = async {
+        for _ in 0..MESSAGES / 2 {
+            next_message(&mut reader).await;
+            // 80 kB/s.
+            sleep(Duration::from_millis(25)).await;
+        }
+    };
+    tokio::join!(publish, read);
 }
 
 /// The member keeps up with all other channels, which must not count as progress of the stalled subscription.

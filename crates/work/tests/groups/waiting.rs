@@ -30,6 +30,17 @@ async fn delayed_job_waits_for_its_time_across_runs_and_holds_back_only_its_key(
 }
 
 #[tokio::test(start_paused = true)]
+async fn worker_that_finds_only_a_delayed_job_saves_its_group() {
+    let mut world = World::new().await;
+    let shop = world.join().await;
+    let delayed = shop.channel("orders").message("0").due(shop.wall_time() + HOUR).await.unwrap();
+    delayed.stored(1).await.unwrap();
+    assert_eq!(catch_up(&mut world).await, [0; 0]);
+    let status = billing(&shop).admin().await.unwrap().status(100).await.unwrap();
+    assert_eq!(status.backlog.scheduled, 1);
+}
+
+#[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn more_waiting_retries_than_a_message_holds_survive_a_crash_and_stop_no_other_job() {
     let mut world = World::new().await;
