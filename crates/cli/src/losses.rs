@@ -48,9 +48,11 @@ impl Losses {
             Incoming::Incomplete(report) => self.incomplete = Some(report.reason),
             _ => return,
         }
-        let is_due = self.awaits_key || self.warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
-        // A terminal already shows the report that is printed on stdout.
-        if self.is_unthrottled || (is_due && !(stdout().is_terminal() && stderr().is_terminal())) {
+        let is_due = self.warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
+        let is_printed = !self.is_unthrottled && !self.awaits_key;
+        // A terminal already shows a report that is printed on stdout.
+        let is_shown = stdout().is_terminal() && stderr().is_terminal();
+        if !is_printed || (is_due && !is_shown) {
             self.warned = Some(Instant::now());
             tell(&format!("warning: {incoming}"));
         }
@@ -65,6 +67,11 @@ impl Losses {
         if std::mem::take(&mut self.is_unanswered) {
             tell("note: the archives have answered since, so nothing is missing because of them");
         }
+    }
+
+    /// Stops counting the archives that did not answer, because the caller reports what they have left unread.
+    pub(crate) const fn ignore_unanswered(&mut self) {
+        self.is_unanswered = false;
     }
 
     /// Records that the process is stopping before all received messages were written.

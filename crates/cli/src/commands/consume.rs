@@ -303,7 +303,7 @@ impl Worker {
         let detail = closed.as_ref().err().map(ToString::to_string);
         self.runner.print(&GroupLine::stopped(None, &self.runner.group, self.consumer.stats(), detail)).await;
         // The group's cursor skips nothing that a missing archive has, and `close` reports if it did not catch up.
-        self.losses.note_recovered();
+        self.losses.ignore_unanswered();
         closed.map_err(|error| Failure::runtime(error.to_string())).and(self.losses.verdict())
     }
 }

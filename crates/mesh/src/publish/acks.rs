@@ -51,8 +51,8 @@ pub(crate) struct Receiver {
     /// A neighbor without `Features::CUSTODY` sends no such requests. In that case, the bucket limits how
     /// often this node asks for the neighbor's stream positions.
     requests: TokenBucket,
-    /// Whether the log has said that the neighbor refuses a message as too large.
-    has_refused: bool,
+    /// Whether the neighbor has refused a message as too large, so that it may not commit the next ones either.
+    pub(super) has_refused: bool,
 }
 
 impl Default for Receiver {
@@ -239,7 +239,7 @@ impl Publisher {
                 channel = channel.as_str(),
                 size = refused.largest_payload(),
                 "a neighbor has refused a message as too large, so only another custodian can commit it and the \
-                 later ones: raise max_message on that member"
+                 later ones: raise max_message and hold_back_bytes on that member"
             );
         }
         refused.first().previous()

@@ -112,9 +112,7 @@ impl Committer {
         if committed.is_synced {
             self.monitor.note_sync(began.elapsed());
         }
-        if !committed.streams.is_empty() {
-            self.monitor.note_messages();
-        }
+        self.monitor.note_messages(&committed.streams);
         self.has_more_to_evict = committed.has_more_to_evict;
         Ok(committed.streams.into())
     }

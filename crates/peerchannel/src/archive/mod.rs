@@ -150,9 +150,13 @@ impl LocalStore {
 
     /// Returns whether this is an archive of which the other live `archives` have no complete copy.
     pub(crate) fn has_only_copy(&self, archives: &Archives) -> bool {
-        let has_new_messages = self.monitor.has_new_messages();
+        // Maintenance updates the health before it forgets the new channels, so they are read first.
+        let new_channels = self.monitor.new_channels();
         let health = self.writer.store().health();
-        let mut used = health.rules.iter().filter(|rule| has_new_messages || rule.bytes > 0);
+        let mut used = health
+            .rules
+            .iter()
+            .filter(|rule| rule.bytes > 0 || new_channels.iter().any(|new| rule.channels.contains(new)));
         used.any(|rule| !self.monitor.is_copied(&rule.channels, archives))
     }
 

@@ -1,12 +1,12 @@
 //! Counters behind [`StoreStatus`]: the store's failures and sync times, and the state of its replication.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use peerchannel_runtime::time::Instant;
 use peerchannel_store::{Store, StoreError};
-use peerchannel_wire::{Channels, NodeId};
+use peerchannel_wire::{ChannelName, Channels, Listed, NodeId};
 
 use crate::host::Archives;
 use crate::types::{StoreId, StoreStatus};
@@ -25,8 +25,8 @@ struct State {
     sync_time: Duration,
     /// When the archive began copying from other archives. `None` once it has caught up.
     behind_since: Option<Instant>,
-    /// Whether messages were stored since the last maintenance, so that the store's health does not count them.
-    has_new_messages: bool,
+    /// The channels in which messages were stored since the last maintenance. The store's health does not count those.
+    new_channels: BTreeSet<ChannelName>,
     stage: Stage,
     copied_messages: u64,
     missing_messages: u64,
@@ -62,16 +62,16 @@ impl Monitor {
         state.sync_time += time;
     }
 
-    pub(super) fn note_messages(&self) {
-        self.lock().has_new_messages = true;
+    pub(super) fn note_messages(&self, streams: &[Listed]) {
+        self.lock().new_channels.extend(streams.iter().map(|listed| listed.stream.channel.clone()));
     }
 
     pub(super) fn note_maintained(&self) {
-        self.lock().has_new_messages = false;
+        self.lock().new_channels.clear();
     }
 
-    pub(super) fn has_new_messages(&self) -> bool {
-        self.lock().has_new_messages
+    pub(super) fn new_channels(&self) -> BTreeSet<ChannelName> {
+        self.lock().new_channels.clone()
     }
 
     pub(super) fn note_alone(&self) {

@@ -24,6 +24,7 @@ mod trust;
 mod watches;
 
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ use peerchannel_catchup::Cut;
 use peerchannel_mesh::Config;
 use peerchannel_runtime::time::{Instant, sleep, timeout_at};
 use peerchannel_store::Store;
-use peerchannel_wire::{ChannelName, Channels, NodeId, Rights, Watermark};
+use peerchannel_wire::{ChannelName, Channels, NodeId, Rights, Tier, Watermark};
 use tokio::sync::watch;
 
 pub(crate) use self::archives::{Archive, Archives, FEW_ARCHIVES};
@@ -81,6 +82,7 @@ pub(crate) struct Host {
     archive: Option<Arc<Store>>,
     copied: watch::Sender<Vec<(Channels, Watermark)>>,
     began: Instant,
+    has_warned_of_gateways: AtomicBool,
 }
 
 impl Host {
@@ -104,6 +106,7 @@ impl Host {
             archive: None,
             copied: watch::Sender::default(),
             began: Instant::now(),
+            has_warned_of_gateways: AtomicBool::new(false),
         }
     }
 
@@ -216,6 +219,22 @@ impl Host {
     /// Returns the channels that this node archives.
     pub(crate) fn archived(&self) -> impl Iterator<Item = &Channels> {
         self.archive.iter().flat_map(|store| store.rules().channels())
+    }
+
+    /// Explains once why an `archive` that this node cannot connect to is unreadable, if it is running and the neighbors
+    /// could pass requests on but for their rights.
+    pub(crate) fn warn_of_untrusted_gateways(&self, archive: NodeId) {
+        let members = self.members();
+        let has_neighbors = !members.gateways_to(archive, Tier::Memory).is_empty();
+        if members.is_alive(archive)
+            && has_neighbors
+            && !self.has_warned_of_gateways.swap(true, Ordering::Relaxed)
+        {
+            tracing::warn!(
+                archive = %archive.short(),
+                "cannot connect to an archive, and no neighbor has the right `archive`, which it needs to pass requests on"
+            );
+        }
     }
 
     pub(crate) const fn is_standalone(&self) -> bool {

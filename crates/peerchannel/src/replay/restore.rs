@@ -16,7 +16,7 @@ use super::session::{FrameReader, SessionError, connect};
 use super::source::{Reading, SEARCH_MAX};
 use super::values::{Value, learn_with};
 use super::verify::Verifier;
-use crate::host::{Archives, Host, Seniority};
+use crate::host::{Host, Seniority};
 use crate::types::StreamError;
 
 /// Uptime before a member copies, so that a short-lived reader does not (a guess).
@@ -32,7 +32,13 @@ const RETRY: Duration = Duration::from_secs(10);
 pub(crate) struct Keeper {
     host: Arc<Host>,
     /// The running members, older than this node, that it has copied.
-    copied: Mutex<Vec<NodeId>>,
+    copied: Mutex<Vec<Copied>>,
+}
+
+struct Copied {
+    elder: NodeId,
+    /// The channels that were left out, because an archive stored them.
+    archived: Vec<Channels>,
 }
 
 impl Keeper {
@@ -50,7 +56,7 @@ impl Keeper {
                 Seniority::Keeper { elders } if !is_all_archived(&self.host) => elders,
                 _ => Vec::new(),
             };
-            self.copied().retain(|elder| elders.contains(elder));
+            self.copied().retain(|copied| elders.contains(&copied.elder));
             for elder in &elders {
                 self.copy_elder(*elder).await;
             }
@@ -65,17 +71,18 @@ impl Keeper {
 
     /// Copies what a leaving member retains, unless this node has done so before.
     pub(crate) async fn take_over(&self, member: NodeId) -> Result<(), SessionError> {
-        if self.copied().contains(&member) {
+        if self.has_copied(member) {
             return Ok(());
         }
-        restore(&self.host, member).await
+        restore(&self.host, member, &archived_channels(&self.host)).await
     }
 
     async fn copy_elder(&self, elder: NodeId) {
-        if self.copied().contains(&elder) {
+        if self.has_copied(elder) {
             return;
         }
-        match restore(&self.host, elder).await {
+        let archived = archived_channels(&self.host);
+        match restore(&self.host, elder, &archived).await {
             Ok(()) => {
                 tracing::info!(node = %elder.short(), "copied the messages and values that an older member retains");
             }
@@ -86,10 +93,18 @@ impl Keeper {
                 return;
             }
         }
-        self.copied().push(elder);
+        self.copied().push(Copied { elder, archived });
     }
 
-    fn copied(&self) -> MutexGuard<'_, Vec<NodeId>> {
+    /// Returns whether this node has a copy of what `elder` retains. Forgets the copies that rely on an archive that is gone.
+    fn has_copied(&self, elder: NodeId) -> bool {
+        let archived = archived_channels(&self.host);
+        let mut copied = self.copied();
+        copied.retain(|copied| copied.archived.iter().all(|channels| covers(&archived, channels)));
+        copied.iter().any(|copied| copied.elder == elder)
+    }
+
+    fn copied(&self) -> MutexGuard<'_, Vec<Copied>> {
         self.copied.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -108,12 +123,11 @@ pub(crate) async fn hand_over(host: &Host, heir: NodeId) -> Result<(), SessionEr
     }
 }
 
-/// Copies the values that `member` retains, and its messages from before this node's join.
-async fn restore(host: &Arc<Host>, member: NodeId) -> Result<(), SessionError> {
+/// Copies the values that `member` retains, and its messages from before this node's join, unless they are `archived`.
+async fn restore(host: &Arc<Host>, member: NodeId, archived: &[Channels]) -> Result<(), SessionError> {
     let source = Source::memory(Some(member));
-    let archives = host.members().archives();
     let query = ReplayQuery::new(Channels::All);
-    let is_wanted = |value: &Value| !is_archived(host, &archives, &Channels::One(value.key.0.clone()));
+    let is_wanted = |value: &Value| !covers(archived, &Channels::One(value.key.0.clone()));
     learn_with(host, source, query.clone(), None, is_wanted, Verifier::for_memory()).await?;
 
     let mut listing = Reading::open(host, source, ReplayRequest::List(Tier::Memory, query)).await?;
@@ -121,7 +135,7 @@ async fn restore(host: &Arc<Host>, member: NodeId) -> Result<(), SessionError> {
     while missing.len() < WIDE_CURSOR_STREAMS_MAX {
         match listing.next().await? {
             ReplayReply::Listed(listed)
-                if is_archived(host, &archives, &Channels::One(listed.stream.channel.clone())) => {}
+                if covers(archived, &Channels::One(listed.stream.channel.clone())) => {}
             ReplayReply::Listed(listed) => missing.extend(host.memory()?.lacking_history(&listed)),
             ReplayReply::Evicted(_) => {}
             ReplayReply::End(_) => break,
@@ -160,11 +174,16 @@ async fn read(host: &Arc<Host>, source: Source, ranges: &[StreamRange]) -> Resul
 }
 
 fn is_all_archived(host: &Host) -> bool {
-    is_archived(host, &host.members().archives(), &Channels::All)
+    covers(&archived_channels(host), &Channels::All)
 }
 
-/// Returns whether this node or a live archive stores all of `channels`.
-fn is_archived(host: &Host, archives: &Archives, channels: &Channels) -> bool {
-    let declared = archives.live(channels).filter_map(|archive| archive.declared_channels()).flatten();
-    host.archived().chain(declared).any(|kept| kept.covers(channels))
+/// Returns the channels that this node or a live archive stores.
+fn archived_channels(host: &Host) -> Vec<Channels> {
+    let archives = host.members().archives();
+    let declared = archives.live(&Channels::All).filter_map(|archive| archive.declared_channels()).flatten();
+    host.archived().chain(declared).cloned().collect()
+}
+
+fn covers(archived: &[Channels], channels: &Channels) -> bool {
+    archived.iter().any(|kept| kept.covers(channels))
 }

@@ -56,8 +56,10 @@ impl Reading {
         let gateways = source.member.map(|member| (member, host.members().gateways_to(member, source.tier)));
         let Some((member, gateways)) = gateways.filter(|(_, gateways)| !gateways.is_empty()) else {
             let opened = Self::open_directly(host, source, request).await;
-            if opened.as_ref().is_err_and(SessionError::is_unreachable) {
-                warn_of_untrusted_gateways(host, source);
+            if let (Some(archive), Tier::Archive) = (source.member, source.tier)
+                && opened.as_ref().is_err_and(SessionError::is_unreachable)
+            {
+                host.warn_of_untrusted_gateways(archive);
             }
             return opened;
         };
@@ -136,20 +138,6 @@ impl Reading {
                 }
             },
         }
-    }
-}
-
-/// Explains why a running archive cannot be read, if the neighbors could pass requests on but for their rights.
-fn warn_of_untrusted_gateways(host: &Host, source: Source) {
-    let members = host.members();
-    if let (Some(archive), Tier::Archive) = (source.member, source.tier)
-        && members.is_alive(archive)
-        && !members.gateways_to(archive, Tier::Memory).is_empty()
-    {
-        tracing::warn!(
-            archive = %archive.short(),
-            "cannot connect to an archive, and no neighbor has the right `archive`, which it needs to pass requests on"
-        );
     }
 }
 

@@ -373,3 +373,40 @@ async fn custodian_leaves_without_a_warning_once_its_many_batches_are_copied() {
         assert_eq!(ann.leave_within(Duration::from_secs(1)).await, Ok(()), "{minutes}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn members_copy_the_channels_of_an_archive_that_is_gone() {
+    let mut site = Site::new(Access::Open).await;
+    let first = site.start("first").await;
+    let store =
+        StoreOptions::on_disk(SimulatedDisk::default()).keep("orders".parse().unwrap(), Limits::default());
+    site.publish_once("orders", None, "order").await;
+    wait(60).await;
+    // Ann has a copy, but no custody that she would hand over.
+    let ann = site.start("ann").await;
+    wait(60).await;
+    site.kill(first);
+    wait(60).await;
+    let _bob = site.start("bob").await;
+    let hub = site.join("hub").store_with(store).await.unwrap();
+    wait(60).await;
+    site.kill(hub);
+    // The archive leaves the member lists.
+    wait(900).await;
+    site.stop(ann).await;
+    assert_eq!(site.read("desk", "orders", ALL).await, ["order"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn archive_has_no_only_copy_of_a_rule_without_messages() {
+    let mut site = Site::new(Access::Open).await;
+    let keep = |store: StoreOptions, name: &str| store.keep(name.parse().unwrap(), Limits::default());
+    let orders = || keep(StoreOptions::on_disk(SimulatedDisk::default()), "orders");
+    let hub = site.join("hub").store_with(keep(orders(), "unused")).await.unwrap();
+    let _spare = site.join("spare").store_with(orders()).await.unwrap();
+    wait(60).await;
+    for _ in 0..10 {
+        within(hub.channel("orders").publish("order").await.unwrap().stored(2)).await.unwrap();
+        assert!(!hub.has_only_copy());
+    }
+}

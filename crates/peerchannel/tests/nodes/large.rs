@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerchannel::{Config, Incoming, Join, Mesh, Priority, Subscription};
+use peerchannel::{Config, Incoming, Join, Mesh, Priority, Role, Subscription};
 
 use crate::common::{at, join, next_message, within};
 use crate::world::World;
@@ -54,6 +54,22 @@ async fn next_gap_free(inbox: &mut Subscription) -> Vec<u8> {
         Some(Incoming::Message(message)) => message.payload.to_vec(),
         other => panic!("not a message: {other:?}"),
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn distant_custodian_commits_a_message_that_is_too_large_for_the_neighboring_one() {
+    let mut world = World::new();
+    let publisher = world.behind(None, "publisher").role(Role::Transient).await.unwrap();
+    let mut small = Config::default();
+    small.mesh.max_message = 1000;
+    small.mesh.hold_back_bytes = 100_000;
+    let _small = world.behind(Some(&publisher), "small").config(small).role(Role::Custodian).await.unwrap();
+    let relay = world.behind(Some(&publisher), "relay").role(Role::Transient).await.unwrap();
+    let distant = world.behind(Some(&relay), "distant").role(Role::Custodian).await.unwrap();
+    world.network.block(publisher.local_address(), distant.local_address());
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let published = publisher.channel("c").publish(vec![0; 300_000]).await.unwrap();
+    tokio::time::timeout(Duration::from_secs(5), published.committed()).await.unwrap().unwrap();
 }
 
 /// Runs in virtual time, so that the transfer cannot finish before the crash.

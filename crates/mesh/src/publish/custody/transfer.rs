@@ -70,7 +70,8 @@ impl Publisher {
         if self.custody.is_custodian() != was_custodian {
             self.announce_status(env, now);
         }
-        let stranded = !committed && linked && !env.links.flooding().any(|link| link.status.is_custodian());
+        let commits = |link: &Link| link.status.is_custodian() && !self.peers.of(link).has_refused;
+        let stranded = !committed && linked && !env.links.flooding().any(commits);
         if stranded || self.pending_handoff(env.cx, env.store).next().is_some() {
             self.search_custodian(env, now);
         } else {
