@@ -41,8 +41,7 @@ const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(3);
 const ARCHIVE_REPLACED: &str = "the group's archive was replaced by one without its progress, so unfinished jobs may be \
                                 missing: start the old one too, if its folder still exists";
 
-const STRANDED_OUTBOX: &str =
-    "messages in the store's outbox become jobs only once another member is running";
+const STRANDED_OUTBOX: &str = "the store's outbox is not empty: without another member, the store must be writable and keep all its channels";
 
 /// How long the exit may be delayed by reading the group's status for a note (a guess).
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);

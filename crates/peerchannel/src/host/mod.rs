@@ -221,18 +221,16 @@ impl Host {
         self.archive.iter().flat_map(|store| store.rules().channels())
     }
 
-    /// Explains once why an `archive` that this node cannot connect to is unreadable, if it is running and the neighbors
-    /// could pass requests on but for their rights.
+    /// Says once which rights a neighbor needs to pass requests on to an `archive` that runs but cannot be reached.
     pub(crate) fn warn_of_untrusted_gateways(&self, archive: NodeId) {
         let members = self.members();
-        let has_neighbors = !members.gateways_to(archive, Tier::Memory).is_empty();
-        if members.is_alive(archive)
-            && has_neighbors
-            && !self.has_warned_of_gateways.swap(true, Ordering::Relaxed)
-        {
+        let has_gateways = !members.gateways_to(archive, Tier::Memory).is_empty();
+        let may_lack_rights = has_gateways && self.trust().has_restricted() && members.is_alive(archive);
+        if may_lack_rights && !self.has_warned_of_gateways.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 archive = %archive.short(),
-                "cannot connect to an archive, and no neighbor has the right `archive`, which it needs to pass requests on"
+                "cannot connect to an archive: a neighbor passes requests on only if it has the right `archive`, and \
+                 may read the channels"
             );
         }
     }

@@ -136,7 +136,6 @@ impl Facts for Inquiry<'_> {
     fn trace(&mut self, range: &StreamRange) -> Option<Trace> {
         let stream = range.stream();
         let last = range.last();
-        let has_passed = self.has_passed(range);
         let has_live_archive = self.has_live_archive(&stream.channel);
         let is_absent = self.archives.absent(&Channels::One(stream.channel.clone())).next().is_some();
         let expects_archive = is_absent || self.expects_archive(&stream.channel);
@@ -144,7 +143,7 @@ impl Facts for Inquiry<'_> {
         let survey = surveys.of(self.host, &(stream.origin, None))?;
         let mut trace = Trace {
             is_stored: survey.has(Tier::Archive, stream, last),
-            is_delivered: has_passed || survey.has(Tier::Memory, stream, last),
+            is_delivered: survey.has(Tier::Memory, stream, last),
             custodian_answered: survey.has_custodian(),
             archives_answered: false,
             expects_archive,

@@ -38,6 +38,9 @@ const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// is longer than a typical restart (a guess).
 const REPORT_AFTER: Duration = Duration::from_secs(60);
 
+/// The size up to which a message is not sent in chunks, so that every member accepts it (docs/protocol.md section 4.14).
+const ALWAYS_ACCEPTED_BYTES: u64 = 256 << 10;
+
 /// The batches that were sent but are still in the outbox. The outbox's size limit bounds their number.
 #[derive(Debug)]
 pub(super) struct Settlement {
@@ -309,7 +312,7 @@ impl Sent {
 
     fn step(&self, expects_archive: bool, facts: &mut impl Facts) -> Step {
         if self.is_inherited() && !self.can_offer {
-            return facts.trace(&self.range).map_or(Step::Wait, Trace::step);
+            return self.trace(facts);
         }
         match facts.custody(&self.range) {
             Custody::Own | Custody::Stored(_) => Step::Release(Disposition::Removed),
@@ -318,10 +321,16 @@ impl Sent {
             Custody::Lacking | Custody::Pending => Step::Wait,
             Custody::NoArchive if expects_archive => Step::Wait,
             Custody::NoArchive if !self.is_inherited() => Step::Release(Disposition::Removed),
-            Custody::NoArchive | Custody::Unsupported => {
-                facts.trace(&self.range).map_or(Step::Wait, Trace::step)
-            }
+            Custody::NoArchive | Custody::Unsupported => self.trace(facts),
         }
+    }
+
+    fn trace(&self, facts: &mut impl Facts) -> Step {
+        let Some(mut trace) = facts.trace(&self.range) else { return Step::Wait };
+        // The members may have evicted it since. They also pass a message that they have refused for its size.
+        let may_be_refused = self.entries.iter().any(|entry| entry.cost > ALWAYS_ACCEPTED_BYTES);
+        trace.is_delivered |= !may_be_refused && facts.has_passed(&self.range);
+        trace.step()
     }
 }
 

@@ -53,15 +53,23 @@ impl Reading {
         source: Source,
         request: ReplayRequest,
     ) -> Result<Self, SessionError> {
+        let opened = Self::open_on_any_path(host, source, request).await;
+        if let (Some(archive), Tier::Archive) = (source.member, source.tier)
+            && opened.as_ref().is_err_and(SessionError::is_unreachable)
+        {
+            host.warn_of_untrusted_gateways(archive);
+        }
+        opened
+    }
+
+    async fn open_on_any_path(
+        host: &Arc<Host>,
+        source: Source,
+        request: ReplayRequest,
+    ) -> Result<Self, SessionError> {
         let gateways = source.member.map(|member| (member, host.members().gateways_to(member, source.tier)));
         let Some((member, gateways)) = gateways.filter(|(_, gateways)| !gateways.is_empty()) else {
-            let opened = Self::open_directly(host, source, request).await;
-            if let (Some(archive), Tier::Archive) = (source.member, source.tier)
-                && opened.as_ref().is_err_and(SessionError::is_unreachable)
-            {
-                host.warn_of_untrusted_gateways(archive);
-            }
-            return opened;
+            return Self::open_directly(host, source, request).await;
         };
         let began = Instant::now();
         let direct = Box::pin(Self::open_directly(host, source, request.clone()));

@@ -125,9 +125,13 @@ fn lone_worker_with_a_store_needs_no_other_member() {
 fn lone_worker_that_cannot_empty_its_outbox_has_not_caught_up() {
     let place = Place::open();
     succeeds(ran(&place, NO_SEED, "publish m 1 --channel c --store store --timeout 100ms", ""));
+    catch_up(&place, NO_SEED, "--channel c --store store --keep c", RECORD).expect(0, &[]);
+    for message in ["2 --channel c", "3 --channel other"] {
+        succeeds(ran(&place, NO_SEED, &format!("publish m {message} --store store --timeout 100ms"), ""));
+    }
     catch_up(&place, NO_SEED, "--channel c --store store --keep c", RECORD).expect(1, &["did not catch up"]);
     catch_up(&place, NO_SEED, "--channel c --store store", RECORD).expect(0, &[]);
-    assert_eq!(recorded(&place), [1]);
+    assert_eq!(recorded(&place), [1, 2]);
 }
 
 #[test]

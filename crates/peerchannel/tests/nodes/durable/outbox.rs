@@ -42,6 +42,32 @@ async fn messages_published_offline_survive_crashes_and_are_delivered_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn outbox_keeps_a_message_that_the_only_custodian_has_refused_as_too_large() {
+    let (mut world, mut disk) = (World::new(), SimulatedDisk::default());
+    let mut config = Config::default();
+    config.mesh.max_message = 1000;
+    config.mesh.hold_back_bytes = 100_000;
+    let small = world.join("small").config(config).await.unwrap();
+    let _gaps = small.channel("c").subscribe();
+    for is_first in [true, false] {
+        let sensor = sensor(&mut world, &disk).resolver(at(&small)).await.unwrap();
+        within(sensor.wait_online()).await.unwrap();
+        if is_first {
+            sensor.channel("c").publish(vec![0; 300_000]).await.unwrap();
+        }
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(sensor.store_usage().await.unwrap().unwrap().outbox_messages, 1);
+        disk = crash(&world, sensor, &disk);
+    }
+    let large = join_via(&small, world.join("large")).await;
+    let mut inbox = large.channel("c").subscribe();
+    sleep(Duration::from_secs(5)).await;
+    let sensor = sensor(&mut world, &disk).resolver(at(&small)).await.unwrap();
+    within(sensor.flush_outbox()).await.unwrap();
+    assert_eq!(next_message(&mut inbox).await.payload.len(), 300_000);
+}
+
+#[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn crash_while_sending_causes_no_loss_or_duplicate() {
     let mut world = World::new();
