@@ -330,13 +330,16 @@ impl Publisher {
 
     /// Returns the last sequence number up to which this node has received `range` without a hole.
     fn received(&self, env: &Env<'_>, range: &StreamRange) -> Sequence {
-        let (position, whole_after) = env.broadcast.streams().position_and_gap(env.cx, range.stream());
-        if whole_after < range.first() && position > Sequence::ZERO {
-            return range.last().min(position);
+        let streams = env.broadcast.streams();
+        let retained = || self.custody.backfills.through(range, env.store);
+        // A node may have copied the messages of a stream that ended before its join.
+        if env.broadcast.knows_baseline() && !streams.follows(env.cx, range.stream()) {
+            return range.last().min(retained());
         }
-        // Messages that were skipped, or whose stream this node does not follow, count if they are in retention.
-        let retained = self.custody.backfills.through(range, env.store);
-        range.last().min(if retained >= whole_after { position.max(retained) } else { retained })
+        let (position, whole_after) = streams.position_and_gap(env.cx, range.stream());
+        // Skipped messages count only if they were backfilled into retention.
+        let fetched = if whole_after < range.first() { whole_after } else { retained() };
+        range.last().min(if fetched >= whole_after { position } else { fetched })
     }
 
     /// Pulls the messages in `range` from a leaving neighbor, so that this node can take custody of them.
