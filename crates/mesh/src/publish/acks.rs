@@ -53,6 +53,8 @@ pub(crate) struct Receiver {
     requests: TokenBucket,
     /// Whether the neighbor has refused a message as too large, so that it may not commit the next ones either.
     pub(super) has_refused: bool,
+    /// Whether the neighbor was told this node's own size limit, after this node had refused a message.
+    knows_limit: bool,
 }
 
 impl Default for Receiver {
@@ -66,6 +68,7 @@ impl Default for Receiver {
             also_called: None,
             requests: TokenBucket::default(),
             has_refused: false,
+            knows_limit: false,
         }
     }
 }
@@ -97,8 +100,15 @@ impl Publisher {
             && let Some(inbound) = env.broadcast.streams().get(stream)
         {
             let position = Position { stream: stream.clone(), contiguous: inbound.contiguous() };
-            let frame = self.acknowledge(env, link.id, vec![position]);
-            env.cx.send_control(link.id, frame);
+            let id = link.id;
+            // The acknowledgement may pass a refused message, so the publisher must know the limit first.
+            if env.broadcast.streams().has_refused()
+                && !std::mem::replace(&mut self.peers.of_mut(link).knows_limit, true)
+            {
+                self.send_status(env, now, id);
+            }
+            let frame = self.acknowledge(env, id, vec![position]);
+            env.cx.send_control(id, frame);
         }
         self.answer_calls(env, now, stream);
     }

@@ -23,10 +23,10 @@ const STEPS: usize = 400;
 
 /// The pinned runs, each as (seed, number of nodes, expected transcript hash).
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0x4806_4630_8f7f_7db7),
-    (2, 14, 0xfa90_ebb0_29bf_f215),
-    (3, 20, 0x8a1d_8862_23f8_5239),
-    (4, 32, 0x2bc0_db5b_bcb3_5e8a),
+    (1, 5, 0xd616_1e80_8dfc_bd62),
+    (2, 14, 0xd382_01da_89b0_4db2),
+    (3, 20, 0x9b81_d2d3_8a64_14f4),
+    (4, 32, 0x6e1f_c988_414d_ed26),
 ];
 
 #[test]

@@ -147,11 +147,17 @@ impl StreamTable {
     pub(crate) fn hold_too_large(&mut self, stream: &StreamId, sequence: Sequence) {
         let Some(inbound) = self.table.get_mut(stream) else { return };
         inbound.proven = true;
+        self.has_refused = true;
         // A message that was fetched only for neighbors is no loss to the application.
         let lost = (sequence > inbound.processed()).then_some(GapReason::TooLarge);
         let held = Held { lost, ..Held::lost(GapReason::TooLarge) };
         self.held_bytes += held.cost();
         inbound.hold(sequence, held);
+    }
+
+    /// Returns whether this node has ever refused a message for its size.
+    pub(crate) const fn has_refused(&self) -> bool {
+        self.has_refused
     }
 
     /// Delivers the held messages that are next in order. Returns whether the position advanced.

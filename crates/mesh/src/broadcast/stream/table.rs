@@ -101,6 +101,8 @@ pub(crate) struct StreamTable {
     all_proven: Range<usize>,
     /// Bytes in all hold-back buffers.
     pub(super) held_bytes: usize,
+    /// Whether this node has ever refused a message for its size.
+    pub(super) has_refused: bool,
     streams_max: usize,
     per_origin_max: usize,
     /// Maximum number of streams per origin and epoch, including idle streams. The lower limit
@@ -124,6 +126,7 @@ impl StreamTable {
             forgotten: None,
             evicted_epochs: BTreeMap::new(),
             held_bytes: 0,
+            has_refused: false,
             counted: BTreeMap::new(),
             all_proven: 0..0,
             streams_max: config.streams_max,

@@ -113,7 +113,8 @@ impl Publisher {
         let mut status = env.broadcast.absence().status(now, own.max(forgotten));
         status.missed_age = link.status.claimed().map(|since| Moment::at(now).since(since));
         status.custodian = self.custody.is_custodian();
-        status.message_max = Some(env.cx.config.hold_back_bytes as u64);
+        status.message_max =
+            env.broadcast.streams().has_refused().then_some(env.cx.config.hold_back_bytes as u64);
         status.leaving = env.cx.leaving != Leaving::No;
         env.links.send_extension(env.cx, id, &Extension::Status(status));
     }
