@@ -321,4 +321,6 @@ pub struct Committed {
     /// Whether a retention limit is still exceeded after the commit. If so, the caller should commit again
     /// immediately.
     pub has_more_to_evict: bool,
+    /// Whether the disk was full earlier, and still has so little space that the next commit may fail.
+    pub is_nearly_full: bool,
 }

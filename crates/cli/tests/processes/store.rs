@@ -155,6 +155,18 @@ mod full_disk {
     }
 
     #[test]
+    fn store_does_not_recover_while_its_disk_is_full() {
+        let steps = r#"
+            seq -f %10000g 50 | pc publish m --channel c --store disk/s --timeout 100ms
+            fill
+            seq -f %10000g 50 | pc publish m --channel c --store disk/s --timeout 100ms 2>notes || true
+            grep 'is full' notes
+            ! grep 'works again' notes
+        "#;
+        script("store_does_not_recover_while_its_disk_is_full", steps).inspect(|ran| ran.expect(0, &[]));
+    }
+
+    #[test]
     fn last_member_fails_if_it_stops_with_messages_that_its_full_disk_refused() {
         for command in ["archive m", "mqtt m --mqtt-listen 127.0.0.1:0"] {
             let steps = format!(

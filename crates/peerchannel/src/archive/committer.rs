@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use peerchannel_runtime::time::StdInstant;
 use peerchannel_runtime::time::{Instant, sleep, timeout_at};
-use peerchannel_store::{ClockReading, Store, StoreError};
+use peerchannel_store::{ClockReading, Committed, Store, StoreError};
 
 use super::demands::Demands;
 use super::monitor::Monitor;
@@ -37,6 +37,9 @@ pub(super) struct Committer {
     /// The error of the last commit attempt, if it failed. Until the next retry, which is due every `TICK`,
     /// new commits fail with this error without touching the store.
     failure: Option<StoreError>,
+    /// Whether a failure was reported, and no recovery since. A small commit may still fit on a full disk, so
+    /// success alone is no recovery.
+    is_failure_reported: bool,
     /// Whether the last maintenance run failed, so that repeated failures are logged once.
     is_unmaintained: bool,
     has_more_to_evict: bool,
@@ -57,6 +60,7 @@ impl Committer {
             registry,
             began,
             failure: None,
+            is_failure_reported: false,
             is_unmaintained: false,
             has_more_to_evict: false,
         }
@@ -107,8 +111,8 @@ impl Committer {
             store.commit_at(&changes, now)
         };
         let committed = self.writer.read(commit).await;
-        self.note_outcome(committed.as_ref().err());
-        let committed = committed?;
+        let committed = committed.inspect_err(|error| self.note_failure(error))?;
+        self.note_success(&committed);
         if committed.is_synced {
             self.monitor.note_sync(began.elapsed());
         }
@@ -138,18 +142,23 @@ impl Committer {
         }
     }
 
-    fn note_outcome(&mut self, error: Option<&StoreError>) {
-        self.monitor.set_failure(error.cloned());
-        match (std::mem::replace(&mut self.failure, error.cloned()), error) {
-            (None, Some(error)) => {
-                tracing::error!(%error, "the message store failed");
-                self.registry.event(MeshEvent::StoreFailed { error: error.to_string() });
-            }
-            (Some(_), None) => {
-                self.registry.event(MeshEvent::StoreRecovered);
-                self.demands.note_missed();
-            }
-            _ => {}
+    fn note_failure(&mut self, error: &StoreError) {
+        self.failure = Some(error.clone());
+        self.monitor.set_failure(Some(error.clone()));
+        if !std::mem::replace(&mut self.is_failure_reported, true) {
+            tracing::error!(%error, "the message store failed");
+            self.registry.event(MeshEvent::StoreFailed { error: error.to_string() });
+        }
+    }
+
+    fn note_success(&mut self, committed: &Committed) {
+        if self.failure.take().is_some() {
+            self.demands.note_missed();
+        }
+        if self.is_failure_reported && !committed.is_nearly_full {
+            self.is_failure_reported = false;
+            self.monitor.set_failure(None);
+            self.registry.event(MeshEvent::StoreRecovered);
         }
     }
 

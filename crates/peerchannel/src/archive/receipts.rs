@@ -88,6 +88,8 @@ struct State {
     asked: Option<Instant>,
     /// For each archive whose receipt session is failing, the text of the last error.
     failures: HashMap<NodeId, String>,
+    /// The error of this node's own archive, if its last commit failed.
+    own_failure: Option<String>,
 }
 
 struct Watched {
@@ -149,7 +151,10 @@ impl Receipts {
             |node| state.streams.get(stream).is_some_and(|watched| watched.declined.contains(node));
         let archives =
             others.iter().filter(|node| !declined(*node)).count() + usize::from(keeps(host, stream));
-        let failure = others.iter().find_map(|node| state.failures.get(node).cloned());
+        let mut failure = others.iter().find_map(|node| state.failures.get(node).cloned());
+        if failure.is_none() && keeps(host, stream) {
+            failure.clone_from(&state.own_failure);
+        }
         Err(StoredError::TimedOut { stored, wanted, archives, failure })
     }
 
@@ -363,8 +368,10 @@ impl Receipts {
                 commit = commits.recv() => match commit {
                     Ok(Ok(changed)) if !changed.is_empty() => {
                         for listed in changed.iter() { self.note_synced(node, store, listed); }
+                        self.lock().own_failure = None;
                         self.reported.send_replace(());
                     }
+                    Ok(Err(error)) => self.lock().own_failure = Some(error.to_string()),
                     Err(RecvError::Lagged(_)) => named = 0,
                     Err(RecvError::Closed) => return,
                     Ok(_) => {}

@@ -41,6 +41,11 @@ impl<'a> Memory<'a> {
         self.core.with(|core, _| core.positions(channels).map(|at| (at.stream, at.contiguous)).collect())
     }
 
+    /// Returns, for each neighbor that is a custodian, whether it refuses a message of `size` bytes.
+    pub(crate) fn custodians_refusing(&self, size: usize) -> Vec<bool> {
+        self.core.with(|core, _| core.custodians_refusing(size).collect())
+    }
+
     /// Ends the history of a subscription at the core's positions, and returns those. With `since_ms`, the core
     /// first asks its neighbors for the streams from that time on.
     pub(crate) fn cut(&self, inlet: &Inlet, since_ms: Option<u64>) -> Cut {

@@ -10,7 +10,7 @@ use peerchannel_store::SealedBatch;
 use peerchannel_wire::{ChannelName, Channels};
 
 use super::inquiry::{Inquiry, Surveys};
-use super::settlement::{Action, Sent, Settlement};
+use super::settlement::{Action, Disposition, Sent, Settlement};
 use super::{Outbox, pump};
 use crate::archive::{REFRESH, Receipts};
 use crate::host::{Archive, Host};
@@ -114,6 +114,13 @@ impl Settler {
     fn record(&self, action: Action) {
         match action {
             Action::Release(sent, disposition) => {
+                if disposition == Disposition::Refused {
+                    tracing::warn!(
+                        channel = %sent.range.stream().channel,
+                        "a message is too large for the other members, and stays in the outbox: raise their \
+                         max_message and hold_back_bytes"
+                    );
+                }
                 self.withdraw(&sent);
                 self.outbox.finish(&sent.entries, disposition);
             }

@@ -9,7 +9,7 @@ use peerchannel_wire::{
     NodeId, Position, Route, Sequence, StreamId,
 };
 
-use crate::broadcast::is_verifiable;
+use crate::broadcast::{is_sent_in_chunks, is_verifiable};
 use crate::context::Moment;
 use crate::node::Node;
 use crate::policy::{FilterView, Origination, Verdict};
@@ -199,6 +199,13 @@ impl Node {
     #[must_use]
     pub fn is_custodian_neighbor(&self, node: NodeId) -> bool {
         self.links.flooding().any(|link| link.peer == node && link.status.is_custodian())
+    }
+
+    /// Returns, for each neighbor that is a custodian, whether it has stated that it refuses a message of
+    /// `size` bytes.
+    pub fn custodians_refusing(&self, size: usize) -> impl Iterator<Item = bool> {
+        let custodians = self.links.flooding().filter(|link| link.status.is_custodian());
+        custodians.map(move |link| is_sent_in_chunks(size) && link.status.refuses(size))
     }
 
     /// Returns whether any neighbor runs release 0.1.0. Such a neighbor does not serve replays of past

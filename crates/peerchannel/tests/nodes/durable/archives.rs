@@ -178,6 +178,9 @@ async fn full_disk_delays_receipts_but_not_live_delivery() {
     assert!(failed.to_string().contains("is full"), "{failed}");
     expect(&mut live, 0..2).await;
     within(archive.channel("own").publish("live").await.unwrap().committed()).await.unwrap();
+    let own = archive.channel("own").publish("unstored").await.unwrap();
+    let error = own.stored_within(1, Duration::from_secs(10)).await.unwrap_err();
+    assert!(error.to_string().contains("is full"), "{error}");
 
     disk.set_full(false);
     within(message.stored(1)).await.unwrap();

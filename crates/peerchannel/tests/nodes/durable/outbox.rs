@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use peerchannel::{
-    Channels, Config, FilterView, Join, Limits, Mesh, PublishError, SimulatedDisk, StoreError, Verdict,
+    Channels, Config, FilterView, Incoming, Join, Limits, Mesh, PublishError, SimulatedDisk, StoreError,
+    Verdict,
 };
 use tokio::time::sleep;
 
@@ -48,8 +49,8 @@ async fn outbox_keeps_a_message_that_the_only_custodian_has_refused_as_too_large
     config.mesh.max_message = 1000;
     config.mesh.hold_back_bytes = 100_000;
     let small = world.join("small").config(config).await.unwrap();
-    let _gaps = small.channel("c").subscribe();
-    for is_first in [true, false] {
+    let mut gaps = small.channel("c").subscribe();
+    for is_first in [true, false, false] {
         let sensor = sensor(&mut world, &disk).resolver(at(&small)).await.unwrap();
         within(sensor.wait_online()).await.unwrap();
         if is_first {
@@ -59,6 +60,8 @@ async fn outbox_keeps_a_message_that_the_only_custodian_has_refused_as_too_large
         assert_eq!(sensor.store_usage().await.unwrap().unwrap().outbox_messages, 1);
         disk = crash(&world, sensor, &disk);
     }
+    assert!(matches!(within(gaps.next()).await, Some(Incoming::Gap(_))));
+    expect_nothing(&mut gaps).await;
     let large = join_via(&small, world.join("large")).await;
     let mut inbox = large.channel("c").subscribe();
     sleep(Duration::from_secs(5)).await;

@@ -88,6 +88,8 @@ pub(super) struct Writer {
     punched: BTreeSet<u64>,
     /// Whether the last commit found the disk full.
     is_full: bool,
+    /// Whether a commit has found the disk full, and little space has been freed since.
+    is_nearly_full: bool,
     /// Whether the last compaction failed. If so, it is not retried until the next periodic erasure.
     is_reclaim_paused: bool,
     index_state: IndexState,
@@ -116,6 +118,7 @@ impl Writer {
             swept_ms: 0,
             punched: BTreeSet::new(),
             is_full: false,
+            is_nearly_full: false,
             is_reclaim_paused: false,
             index_state: recovered.index_state,
             damage: Vec::new(),
@@ -154,7 +157,8 @@ impl Writer {
             self.held.note_complete();
         }
         // A successful empty commit does not prove that there is free space again.
-        self.is_full = self.is_full && changes.is_empty() && !self.reserve.has_free_space();
+        self.is_nearly_full = (self.is_full || self.is_nearly_full) && !self.reserve.has_free_space();
+        self.is_full = self.is_full && changes.is_empty() && self.is_nearly_full;
         if self.is_full && wait_ms != Some(0) {
             return Err(Fault::Io(io::ErrorKind::StorageFull.into()));
         }
@@ -163,6 +167,7 @@ impl Writer {
             expiry_ms: wait_ms.map(|wait_ms| self.now.wall_ms.saturating_add(wait_ms)),
             is_synced,
             has_more_to_evict: wait_ms == Some(0),
+            is_nearly_full: self.is_nearly_full,
         })
     }
 
