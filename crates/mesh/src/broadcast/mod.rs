@@ -36,7 +36,7 @@ mod tree;
 mod uncertified;
 
 pub(crate) use self::baseline::Discovery;
-pub(crate) use self::chunked::is_sent_in_chunks;
+pub(crate) use self::chunked::{is_sent_in_chunks, swarmed_manifest};
 pub(crate) use self::dispatch::Broadcast;
 pub(crate) use self::env::{BroadcastEvent, broadcast_env};
 pub(crate) use self::stream::{COMPARED_AFTER_END, Inbound, is_verifiable};

@@ -128,7 +128,7 @@ impl Node {
                     // History requests record their start positions before anything is delivered.
                     self.history.begin_histories(&mut history_env!(self), now);
                     self.broadcast.release_held(&mut broadcast_env!(self), now);
-                    self.publish.ack_baseline(&mut publish_env!(self));
+                    self.publish.ack_baseline(&mut publish_env!(self), now);
                     self.membership.on_baseline_known(&mut membership_env!(self), now, from);
                 }
             }

@@ -3,14 +3,15 @@
 //! This module acknowledges the messages that neighbors publish, and commits this node's own messages when a
 //! custodian acknowledges them. It also detects neighbors that are too slow to wait for.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_wire::{ChannelName, Features, Position, Sequence, StreamId, StreamRange};
+use peerchannel_wire::{Batch, ChannelName, Features, Position, Sequence, StreamId, StreamRange};
 
 use super::channels::SEPARATE_CALLS_MAX;
 use super::receipts::lag::Lag;
 use super::{Env, PublishEvent, Publisher};
-use crate::broadcast::{broadcast_env, is_sent_in_chunks};
+use crate::broadcast::{broadcast_env, is_sent_in_chunks, swarmed_manifest};
 use crate::context::{Context, Leaving, Paced, Timer, TokenBucket};
 use crate::input::LinkId;
 use crate::links::{Level, Link, Links};
@@ -101,12 +102,7 @@ impl Publisher {
         {
             let position = Position { stream: stream.clone(), contiguous: inbound.contiguous() };
             let id = link.id;
-            // The acknowledgement may pass a refused message, so the publisher must know the limit first.
-            if env.broadcast.streams().has_refused()
-                && !std::mem::replace(&mut self.peers.of_mut(link).knows_limit, true)
-            {
-                self.send_status(env, now, id);
-            }
+            self.state_limit(env, now, id);
             let frame = self.acknowledge(env, id, vec![position]);
             env.cx.send_control(id, frame);
         }
@@ -149,12 +145,13 @@ impl Publisher {
     /// Normally, this node's acknowledgement of a channel's next message also covers the skipped messages.
     /// But a publisher with many channels may never use a channel again. The skipped messages would then stay
     /// unacknowledged, and occupy its publish window.
-    pub(crate) fn ack_baseline(&mut self, env: &mut Env<'_>) {
+    pub(crate) fn ack_baseline(&mut self, env: &mut Env<'_>, now: Time) {
         for link in env.links.flooding() {
             if link
                 .epoch
                 .is_some_and(|epoch| env.broadcast.streams().count(link.peer, epoch) > SEPARATE_CALLS_MAX)
             {
+                self.state_limit(env, now, link.id);
                 self.send_acks(env, link.id);
             }
         }
@@ -217,32 +214,47 @@ impl Publisher {
         self.update_in_flight(env, now, acked.iter().map(|(channel, _)| *channel));
         if from_custodian {
             for (channel, through) in acked {
-                let through = self.before_refused(env, id, channel, through);
+                let through = self.before_refused(env, now, id, channel, through);
                 self.commit(env, now, channel, through);
             }
         }
         self.after_acknowledgement(env, now);
     }
 
-    /// Limits a neighbor's acknowledgement to the messages before the first uncommitted one that is too large for it.
-    /// It has acknowledged that one as a gap.
+    /// Limits a neighbor's acknowledgement to the messages before the first uncommitted one that it may have
+    /// acknowledged without having it: one that is too large for it, or that was refused before its link came up.
+    /// It may have skipped the latter as history.
     fn before_refused(
         &mut self,
         env: &Env<'_>,
+        now: Time,
         id: LinkId,
         channel: &ChannelName,
         through: Sequence,
     ) -> Sequence {
         let Some(link) = env.links.get(id) else { return through };
-        let is_refused = |size| is_sent_in_chunks(size) && link.status.refuses(size);
-        let committed = self.publishing.position(channel, |own| own.committed).unwrap_or(through);
-        if committed >= through || !is_refused(env.cx.config.max_message) {
+        let Some(outgoing) = self.publishing.channels.get_mut(channel) else { return through };
+        let committed = outgoing.committed;
+        outgoing.refused.take_if(|(refused, _)| *refused <= committed);
+        if let Some((refused, since)) = outgoing.refused
+            && refused <= through
+            && since < link.since
+        {
+            self.peers.of_mut(link).has_refused = true;
+            return refused.previous();
+        }
+        if committed >= through || !link.status.refuses(env.cx.config.max_message) {
             return through;
         }
+        let is_refused = |batch: &&Arc<Batch>| {
+            let size = batch.largest_payload();
+            link.status.refuses(size) && (is_sent_in_chunks(size) || swarmed_manifest(batch).is_some())
+        };
         let stream = env.cx.own_stream(channel);
         let mut batches =
             env.store.between(&stream, committed.next(), through).map(|retained| &retained.batch);
-        let Some(refused) = batches.find(|batch| is_refused(batch.largest_payload())) else { return through };
+        let Some(refused) = batches.find(is_refused) else { return through };
+        outgoing.refused.get_or_insert((refused.first(), now));
         if !std::mem::replace(&mut self.peers.of_mut(link).has_refused, true) {
             tracing::warn!(
                 neighbor = %link.peer.short(),
@@ -253,6 +265,17 @@ impl Publisher {
             );
         }
         refused.first().previous()
+    }
+
+    /// Tells a publisher this node's size limit, once this node has refused a message. The next acknowledgement may
+    /// pass that message.
+    fn state_limit(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        if env.broadcast.streams().has_refused()
+            && let Some(link) = env.links.get(id)
+            && !std::mem::replace(&mut self.peers.of_mut(link).knows_limit, true)
+        {
+            self.send_status(env, now, id);
+        }
     }
 
     /// Marks a channel's local messages up to `through` as committed, because a custodian has them. Returns

@@ -95,6 +95,8 @@ pub(crate) struct Outgoing {
     pub(super) flooded: Sequence,
     /// The last message that a custodian has.
     pub(super) committed: Sequence,
+    /// The first uncommitted message that a neighbor has refused as too large, and when that became known.
+    pub(super) refused: Option<(Sequence, Time)>,
     /// Whether a blocked publish is retried as soon as this channel has nothing left in the publish window.
     pub(super) is_awaited: bool,
 

@@ -37,9 +37,9 @@ pub(super) struct Committer {
     /// The error of the last commit attempt, if it failed. Until the next retry, which is due every `TICK`,
     /// new commits fail with this error without touching the store.
     failure: Option<StoreError>,
-    /// Whether a failure was reported, and no recovery since. A small commit may still fit on a full disk, so
-    /// success alone is no recovery.
-    is_failure_reported: bool,
+    /// The failure that was last reported, unless a recovery was reported since. A small commit may still fit on
+    /// a full disk, so success alone is no recovery.
+    reported: Option<StoreError>,
     /// Whether the last maintenance run failed, so that repeated failures are logged once.
     is_unmaintained: bool,
     has_more_to_evict: bool,
@@ -60,7 +60,7 @@ impl Committer {
             registry,
             began,
             failure: None,
-            is_failure_reported: false,
+            reported: None,
             is_unmaintained: false,
             has_more_to_evict: false,
         }
@@ -143,9 +143,9 @@ impl Committer {
     }
 
     fn note_failure(&mut self, error: &StoreError) {
-        self.failure = Some(error.clone());
+        let was_working = self.failure.replace(error.clone()).is_none();
         self.monitor.set_failure(Some(error.clone()));
-        if !std::mem::replace(&mut self.is_failure_reported, true) {
+        if was_working && self.reported.replace(error.clone()).as_ref() != Some(error) {
             tracing::error!(%error, "the message store failed");
             self.registry.event(MeshEvent::StoreFailed { error: error.to_string() });
         }
@@ -153,11 +153,10 @@ impl Committer {
 
     fn note_success(&mut self, committed: &Committed) {
         if self.failure.take().is_some() {
+            self.monitor.set_failure(None);
             self.demands.note_missed();
         }
-        if self.is_failure_reported && !committed.is_nearly_full {
-            self.is_failure_reported = false;
-            self.monitor.set_failure(None);
+        if !committed.is_nearly_full && self.reported.take().is_some() {
             self.registry.event(MeshEvent::StoreRecovered);
         }
     }

@@ -41,9 +41,9 @@ impl<'a> Memory<'a> {
         self.core.with(|core, _| core.positions(channels).map(|at| (at.stream, at.contiguous)).collect())
     }
 
-    /// Returns, for each neighbor that is a custodian, whether it refuses a message of `size` bytes.
-    pub(crate) fn custodians_refusing(&self, size: usize) -> Vec<bool> {
-        self.core.with(|core, _| core.custodians_refusing(size).collect())
+    /// See [`Node::is_refused_by_all`](peerchannel_mesh::Node::is_refused_by_all).
+    pub(crate) fn is_refused_by_all(&self, size: usize) -> bool {
+        self.core.with(|core, _| core.is_refused_by_all(size))
     }
 
     /// Ends the history of a subscription at the core's positions, and returns those. With `since_ms`, the core

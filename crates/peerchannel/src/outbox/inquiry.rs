@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
 use super::lineage::Lineage;
-use super::settlement::{Facts, Refusers, Trace};
+use super::settlement::{Facts, Trace};
 use crate::archive::{Custody, Receipts};
 use crate::host::{Archives, Host};
 use crate::replay;
@@ -155,17 +155,5 @@ impl Facts for Inquiry<'_> {
             trace.expects_archive |= survey.may_be_archived();
         }
         Some(trace)
-    }
-
-    fn refusers(&mut self, size: u64) -> Refusers {
-        let size = usize::try_from(size).unwrap_or(usize::MAX);
-        let refusing = self.host.memory().map(|memory| memory.custodians_refusing(size)).unwrap_or_default();
-        if !refusing.contains(&true) {
-            Refusers::None
-        } else if refusing.contains(&false) {
-            Refusers::Some
-        } else {
-            Refusers::All
-        }
     }
 }

@@ -368,7 +368,7 @@ impl Outbox {
     }
 
     /// Stops tracking `entries` in this run. With `Disposition::Removed`, also deletes them from disk. With
-    /// any other, leaves them on disk for a later run.
+    /// `Disposition::Postponed`, leaves them on disk for a later run.
     fn finish(&self, entries: &[EntryRef], disposition: Disposition) {
         self.finish_locked(&mut self.lock(), entries, disposition);
     }

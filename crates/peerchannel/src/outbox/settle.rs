@@ -114,13 +114,6 @@ impl Settler {
     fn record(&self, action: Action) {
         match action {
             Action::Release(sent, disposition) => {
-                if disposition == Disposition::Refused {
-                    tracing::warn!(
-                        channel = %sent.range.stream().channel,
-                        "a message is too large for the other members, and stays in the outbox: raise their \
-                         max_message and hold_back_bytes"
-                    );
-                }
                 self.withdraw(&sent);
                 self.outbox.finish(&sent.entries, disposition);
             }
@@ -190,6 +183,18 @@ impl Settler {
             }
         };
         self.withdraw(sent);
+        let largest =
+            entries.iter().map(|(_, message)| message.entry.payload.len()).max().unwrap_or_default();
+        // Under a new number, it would only be reported as another loss.
+        if self.host.memory()?.is_refused_by_all(largest) {
+            tracing::warn!(
+                channel = %sent.range.stream().channel,
+                "a message is too large for the other members, and stays in the outbox: raise their max_message and \
+                 hold_back_bytes"
+            );
+            self.outbox.finish(&sent.entries, Disposition::Postponed);
+            return Ok(());
+        }
         self.outbox.remove_signatures(&sent.entries);
         let mut damaged = sent.entries.clone();
         damaged.retain(|kept| entries.iter().all(|(id, ..)| *id != kept.id));

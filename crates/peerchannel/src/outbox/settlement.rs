@@ -8,7 +8,6 @@
 //!  sent ────┼─ an archive lacks it, and it is signed ───────────────────────► offer the same batch
 //!           ├─ an archive is expected ──────────────────────────────────────► wait
 //!           └─ no archive can take it ─► trace ─┬─ a member has it ─────────► release
-//!                                               ├─ all custodians refuse it ─► leave it to a later run
 //!                                               └─ no source lists it ───────► resend under a new number
 //! ```
 //!
@@ -19,6 +18,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use peerchannel_runtime::time::Instant;
+use peerchannel_wire::limits::BATCH_BYTES_MAX;
 use peerchannel_wire::{ChannelName, StreamRange};
 
 use crate::archive::Custody;
@@ -38,6 +38,9 @@ const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a channel's sent batches may wait in the outbox without progress before a warning is logged. It
 /// is longer than a typical restart (a guess).
 const REPORT_AFTER: Duration = Duration::from_secs(60);
+
+/// The size up to which a message is never sent in chunks, so that every member accepts it (docs/protocol.md section 4.14).
+const ALWAYS_ACCEPTED_BYTES: u64 = BATCH_BYTES_MAX as u64;
 
 /// The batches that were sent but are still in the outbox. The outbox's size limit bounds their number.
 #[derive(Debug)]
@@ -105,15 +108,6 @@ pub(super) trait Facts {
     fn has_passed(&mut self, range: &StreamRange) -> bool;
     /// Asks archives and other members whether they have a batch. Returns `None` until they have answered.
     fn trace(&mut self, range: &StreamRange) -> Option<Trace>;
-    fn refusers(&mut self, size: u64) -> Refusers;
-}
-
-/// Which of the custodians among this node's neighbors refuse a message as too large.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Refusers {
-    None,
-    Some,
-    All,
 }
 
 /// The result of asking archives and other members whether they have a batch. The outbox relies on it when no
@@ -155,8 +149,6 @@ pub(super) enum Disposition {
     Removed,
     /// The message stays on disk, and a later run decides whether to remove or resend it.
     Postponed,
-    /// Like `Postponed`, because the message is too large for every custodian.
-    Refused,
 }
 
 enum Step {
@@ -336,15 +328,10 @@ impl Sent {
 
     fn trace(&self, facts: &mut impl Facts) -> Step {
         let Some(mut trace) = facts.trace(&self.range) else { return Step::Wait };
-        let largest = self.entries.iter().map(|entry| entry.cost).max().unwrap_or_default();
-        let refusers = facts.refusers(largest);
-        // The members may have evicted it since. But they also pass a message that they have refused.
-        trace.is_delivered |= refusers == Refusers::None && facts.has_passed(&self.range);
-        match trace.step() {
-            // Under a new number, it would only be reported as another loss.
-            Step::Resend if refusers == Refusers::All => Step::Release(Disposition::Refused),
-            step => step,
-        }
+        // The members may have evicted it since. They also pass a message that they have refused for its size.
+        let may_be_refused = self.entries.iter().any(|entry| entry.cost > ALWAYS_ACCEPTED_BYTES);
+        trace.is_delivered |= !may_be_refused && facts.has_passed(&self.range);
+        trace.step()
     }
 }
 
@@ -378,7 +365,6 @@ mod tests {
         is_retained: bool,
         has_passed: bool,
         trace: Option<Trace>,
-        refusers: Refusers,
     }
 
     const ABSENT: Mesh = Mesh {
@@ -387,7 +373,6 @@ mod tests {
         is_retained: false,
         has_passed: false,
         trace: None,
-        refusers: Refusers::None,
     };
     const LACKING: Mesh = Mesh { custody: Custody::Lacking, ..ABSENT };
     const STORED: Mesh = Mesh { custody: Custody::Stored(NonZeroU64::MIN), ..ABSENT };
@@ -410,9 +395,6 @@ mod tests {
         }
         fn trace(&mut self, _: &StreamRange) -> Option<Trace> {
             self.trace
-        }
-        fn refusers(&mut self, _: u64) -> Refusers {
-            self.refusers
         }
     }
 
@@ -507,19 +489,6 @@ mod tests {
                     expected,
                 );
             }
-        }
-    }
-
-    #[test]
-    fn refused_batch_is_resent_only_if_a_custodian_may_accept_it() {
-        let trace = Some(Trace { custodian_answered: true, ..Trace::default() });
-        for (refusers, expected) in [
-            (Refusers::None, "Follow 1, Removed 1, Resume c"),
-            (Refusers::Some, "Resend 1, Resume c"),
-            (Refusers::All, "Follow 1, Refused 1, Resume c"),
-        ] {
-            let mesh = Mesh { expects_archive: false, has_passed: true, trace, refusers, ..ABSENT };
-            check(&mut settlement(&[("c", Proof::Signed)]), 0, mesh, expected);
         }
     }
 

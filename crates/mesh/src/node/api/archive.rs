@@ -201,11 +201,13 @@ impl Node {
         self.links.flooding().any(|link| link.peer == node && link.status.is_custodian())
     }
 
-    /// Returns, for each neighbor that is a custodian, whether it has stated that it refuses a message of
-    /// `size` bytes.
-    pub fn custodians_refusing(&self, size: usize) -> impl Iterator<Item = bool> {
-        let custodians = self.links.flooding().filter(|link| link.status.is_custodian());
-        custodians.map(move |link| is_sent_in_chunks(size) && link.status.refuses(size))
+    /// Returns whether this node has neighbors, and each has stated that it refuses a payload of `size` bytes.
+    #[must_use]
+    pub fn is_refused_by_all(&self, size: usize) -> bool {
+        let mut neighbors = self.links.flooding().peekable();
+        is_sent_in_chunks(size)
+            && neighbors.peek().is_some()
+            && neighbors.all(|link| link.status.refuses(size))
     }
 
     /// Returns whether any neighbor runs release 0.1.0. Such a neighbor does not serve replays of past

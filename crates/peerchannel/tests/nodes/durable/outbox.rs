@@ -71,6 +71,22 @@ async fn outbox_keeps_a_message_that_the_only_custodian_has_refused_as_too_large
 }
 
 #[tokio::test(start_paused = true)]
+async fn member_that_joins_after_a_refusal_does_not_commit_the_message_without_having_it() {
+    let mut world = World::new();
+    let mut config = Config::default();
+    config.mesh.max_message = 1000;
+    config.mesh.hold_back_bytes = 100_000;
+    let small = world.join("small").config(config.clone()).await.unwrap();
+    let _gaps = small.channel("c").subscribe();
+    let sensor = join_via(&small, world.join("sensor")).await;
+    let published = sensor.channel("c").publish(vec![0; 300_000]).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    let late = join_via(&small, world.join("late").config(config)).await;
+    let _inbox = late.channel("c").subscribe();
+    assert!(tokio::time::timeout(Duration::from_secs(60), published.committed()).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn crash_while_sending_causes_no_loss_or_duplicate() {
     let mut world = World::new();
