@@ -30,7 +30,7 @@ const ALONE_AFTER: Duration = Duration::from_secs(1);
 const IDLE_PASSES_MAX: u32 = 3;
 
 /// Maximum number of extra passes in which a replay asks the archives for a stream's predecessor, the last message
-/// that its publisher sent before a restart. After them, the follower continues the search.
+/// that its publisher sent before a restart. The last of them reads the stream anyway, unless an archive is awaited.
 const LOOKUP_PASSES_MAX: u32 = 3;
 
 /// Maximum number of extra passes in which a replay reads values that were published while it fetched the
@@ -109,7 +109,12 @@ impl Replay {
                     cx.env.reset_queue();
                     State::Backlog(Backlog::new(cx, Missing::Retry))
                 }
-                Planned::Pass(pass) => State::Reading(pass),
+                Planned::Pass(mut pass) => {
+                    if self.lookup_passes >= LOOKUP_PASSES_MAX {
+                        pass.give_up_predecessors();
+                    }
+                    State::Reading(pass)
+                }
             },
             State::Backlog(backlog) => {
                 backlog.handle(cx, input, &mut self.doubts)?;
@@ -149,7 +154,9 @@ impl Replay {
 
     fn end_pass(&mut self, cx: &mut Context<'_>, outcome: Outcome) -> State {
         self.idle_passes = if outcome.has_delivered { 0 } else { self.idle_passes + 1 };
-        let looks_up = outcome.needs_lookup && self.lookup_passes < LOOKUP_PASSES_MAX;
+        // A history that ended now would lack the waiting streams, without a report.
+        let is_stalled = outcome.has_deferred && !outcome.awaits_archive;
+        let looks_up = (outcome.needs_lookup || is_stalled) && self.lookup_passes < LOOKUP_PASSES_MAX;
         self.lookup_passes += u32::from(looks_up);
         if !outcome.is_complete || looks_up {
             self.is_stalled = false;

@@ -216,7 +216,15 @@ impl Planner {
     /// Returns the predecessor of a batch (its publisher's last message before a restart) if the subscription
     /// must read that message first. Later queries then ask the archives about the predecessor's stream.
     pub(crate) fn await_predecessor(&mut self, logged: &LoggedBatch, now: Now) -> Option<Position> {
-        let predecessor = logged.batch.follows()?;
+        let named = logged.batch.predecessor()?;
+        let awaited: Vec<_> = named.positions().filter(|at| self.awaits(logged, at, now)).collect();
+        // One that is planned comes first, since the others may not exist.
+        let planned = awaited.iter().find(|at| self.is_unfinished(&at.stream));
+        planned.or(awaited.first()).copied().cloned()
+    }
+
+    /// Returns whether `predecessor` must be read before `logged`, and notes it if so.
+    fn awaits(&mut self, logged: &LoggedBatch, predecessor: &Position, now: Now) -> bool {
         let stream = &predecessor.stream;
         let start_ms = self.predecessors.start_ms(logged, now.since(self.began_ms, self.has_cursor()));
         // Until an archive has answered, or sent its last page, any stream in the window may still turn up.
@@ -225,11 +233,11 @@ impl Planner {
         // If both clocks have jumped forward since the predecessor's run, both estimates are too late.
         let is_new = stream.epoch.get() >= start_ms.min(wanted_ms)
             || self.plain.as_ref().is_some_and(|plain| plain.was_running_at(stream.epoch.get(), now.age_ms));
-        if self.has_read(&predecessor) || (self.position(stream).is_none() && !is_new) {
-            return None;
+        if self.has_read(predecessor) || (self.position(stream).is_none() && !is_new) {
+            return false;
         }
         self.predecessors.insert(stream.clone(), start_ms, &self.positions);
-        Some(predecessor)
+        true
     }
 
     pub(crate) fn has_read(&self, Position { stream, contiguous }: &Position) -> bool {

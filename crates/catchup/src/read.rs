@@ -45,6 +45,8 @@ pub(crate) struct Outcome {
     /// Whether the archives have yet to be asked about a predecessor for which a stream is waiting. Their answer may
     /// show that the subscription has already read it.
     pub(crate) needs_lookup: bool,
+    /// Whether a stream still waits for its predecessor.
+    pub(crate) has_deferred: bool,
 }
 
 /// One attempt to read all message ranges of a plan from the sources.
@@ -67,6 +69,8 @@ pub(crate) struct Pass {
     /// keep waiting, because an archive may list their predecessor in a later page.
     overdue: Option<BTreeSet<StreamId>>,
     needs_lookup: bool,
+    /// Whether a stream waits for a predecessor that no source has listed, although no archive is awaited.
+    seeks_predecessors: bool,
     /// Whether the survey had an archive of all channels, and whether it left streams out.
     is_archived: bool,
     is_truncated: bool,
@@ -117,6 +121,7 @@ impl Pass {
             deferred: BTreeMap::new(),
             overdue: None,
             needs_lookup: false,
+            seeks_predecessors: true,
             is_archived: survey.is_archived(),
             is_truncated: survey.is_truncated(),
             is_stale: false,
@@ -143,6 +148,11 @@ impl Pass {
 
     pub(crate) fn in_backlog(self, overdue: Option<BTreeSet<StreamId>>) -> Self {
         Self { overdue, ..self }
+    }
+
+    /// Makes the pass read the streams whose predecessors no source has listed, unless an archive is awaited.
+    pub(crate) const fn give_up_predecessors(&mut self) {
+        self.seeks_predecessors = false;
     }
 
     /// Returns the outcome once the pass has ended. The subscription has room then.
@@ -223,12 +233,13 @@ impl Pass {
         }
     }
 
-    const fn outcome(&self, cx: &Context<'_>, is_complete: bool) -> Outcome {
+    fn outcome(&self, cx: &Context<'_>, is_complete: bool) -> Outcome {
         Outcome {
             is_complete,
             has_delivered: cx.outputs.steps() != self.steps_before,
             awaits_archive: !self.awaited.is_empty(),
             needs_lookup: self.needs_lookup,
+            has_deferred: !self.deferred.is_empty(),
         }
     }
 
@@ -384,7 +395,8 @@ impl Pass {
     /// The publisher's claim is the only evidence that the predecessor exists. The wait therefore delays no
     /// other stream, and a missing predecessor is never reported as a gap.
     fn awaited_predecessor(&mut self, cx: &mut Context<'_>, logged: &LoggedBatch) -> Option<Position> {
-        let needs_lookup = cx.planner.needs_lookup(&logged.batch.follows()?.stream);
+        let needs_lookup =
+            logged.batch.predecessor()?.positions().any(|at| cx.planner.needs_lookup(&at.stream));
         let now = Now { wall_ms: cx.env.wall_ms(), age_ms: cx.age_ms() };
         let predecessor = cx.planner.await_predecessor(logged, now)?;
         let has_time = self.overdue.as_ref().is_some_and(|overdue| !overdue.contains(&logged.stream));
@@ -394,8 +406,8 @@ impl Pass {
         let is_planned =
             predecessor.stream.epoch < logged.stream.epoch && cx.planner.is_unfinished(&predecessor.stream);
         let waits = match missing {
-            Missing::Retry => true,
-            Missing::Gap => is_planned || self.awaited.contains(&logged.stream.channel),
+            Missing::Retry if self.seeks_predecessors => true,
+            Missing::Retry | Missing::Gap => is_planned || self.awaited.contains(&logged.stream.channel),
             Missing::Abandon | Missing::Stop => is_planned,
         };
         waits.then_some(predecessor)

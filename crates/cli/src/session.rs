@@ -478,7 +478,7 @@ pub(crate) async fn require(
 
 /// Leaves, and warns of messages that this node had in custody and could not hand off.
 pub(crate) async fn leave(mesh: &Mesh) {
-    leave_as_consumer(mesh, |_| false).await;
+    leave_and_warn(mesh, |_| true).await;
 }
 
 /// Leaves the mesh like [`leave`], but omits the warning about messages that could not be handed off, for the
@@ -492,12 +492,17 @@ pub(crate) async fn leave_as_consumer(mesh: &Mesh, consumed: impl Fn(&ChannelNam
     let absent = members
         .iter()
         .any(|member| !member.own && (member.suspended || member.status == MemberStatus::Failed));
+    leave_and_warn(mesh, |channel| absent || !consumed(channel)).await;
+}
+
+/// Leaves, and warns of the messages that could not be handed off in the channels for which `matters` returns true.
+async fn leave_and_warn(mesh: &Mesh, matters: impl Fn(&ChannelName) -> bool) {
     let mut events = mesh.events();
     mesh.leave().await;
     let mut unplaced = 0_u64;
     while let Some(event) = events.try_next() {
         if let MeshEvent::HandoffFailed { channel, first, last, .. } = event
-            && (absent || !consumed(&channel))
+            && matters(&channel)
         {
             unplaced = unplaced.saturating_add(last.get() - first.get() + 1);
         }

@@ -327,8 +327,7 @@ impl Batch {
     }
 
     /// Returns the batch's predecessor: the last message that the publisher sent in this channel before it
-    /// restarted, according to the publisher. Only a publisher with an outbox sets this field, and only in
-    /// the first batch of a stream.
+    /// restarted, according to the publisher. Only the first batch of a stream has this field.
     #[must_use]
     pub fn follows(&self) -> Option<Position> {
         self.predecessor().map(|predecessor| predecessor.position)

@@ -193,12 +193,14 @@ mod tests {
         let rest = HEADERS_MAX - attributes.headers.size() - 128 - HEADER_OVERHEAD;
         attributes.headers.append("n".repeat(128), "v".repeat(rest)).unwrap();
         let predecessor = Position { stream: stream(), contiguous: Sequence::new(SEQUENCE_MAX).unwrap() };
+        let mut predecessor = crate::Predecessor::new(predecessor);
+        predecessor.is_archived = true;
         let batch =
             UnsignedBatch::new(Sequence::ZERO.next(), u64::MAX, vec![vec![0; FRAMED_BODY_MAX].into()])
                 .unwrap()
                 .with_keys(vec![(0, vec![1; KEY_MAX].into())])
                 .with_attributes(std::slice::from_ref(&attributes))
-                .with_predecessor(Some(&crate::Predecessor { position: predecessor, is_archived: true }))
+                .with_predecessor(Some(&predecessor))
                 .in_background(true)
                 .sign(Some(Signature::from_bytes([7; 64])));
         assert!(batch.fits_frame(), "{batch:?}");

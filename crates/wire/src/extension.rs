@@ -120,6 +120,9 @@ pub enum Extension {
         /// The bytes of the origin's messages, in all channels, that the sender has taken since its last report.
         bytes: u64,
     },
+    /// Asks for the timeline of a stream that a batch names as its [predecessor](crate::Predecessor). The receiver
+    /// answers even if it has nothing of the stream.
+    PredecessorRequest(StreamId),
 }
 
 /// The status that a neighbor reports about itself, such as its uptime and whether it is a custodian.
@@ -204,6 +207,7 @@ impl Extension {
             | Self::Progress { .. }
             | Self::Mute(_)
             | Self::Unmute => Features::SWARM,
+            Self::PredecessorRequest(_) => Features::CLIENTS,
         }
     }
 
@@ -249,6 +253,7 @@ impl Extension {
             Self::Have(batches) => Kind::Have(proto::Have { batches: ranges_to_proto(batches) }),
             Self::HaveChunks(chunks) => Kind::HaveChunks(ChunkId::list_to_proto(chunks)),
             Self::PullChunks(chunks) => Kind::PullChunks(ChunkId::list_to_proto(chunks)),
+            Self::PredecessorRequest(stream) => Kind::PredecessorRequest(stream.to_proto()),
             Self::Mute(stream) => Kind::Mute(stream.to_proto()),
             Self::Unmute => Kind::Unmute(proto::Unmute {}),
             Self::Want(messages) => Kind::Want(messages.to_proto()),
@@ -317,6 +322,7 @@ impl Extension {
             Kind::Backbone(label) => Self::Backbone(BackboneLabel::from_proto(&label)?),
             Kind::HaveChunks(list) => Self::HaveChunks(ChunkId::list_from_proto(&list)?),
             Kind::PullChunks(list) => Self::PullChunks(ChunkId::list_from_proto(&list)?),
+            Kind::PredecessorRequest(stream) => Self::PredecessorRequest(StreamId::from_proto(&stream)?),
             Kind::Mute(stream) => Self::Mute(StreamId::from_proto(&stream)?),
             Kind::Unmute(proto::Unmute {}) => Self::Unmute,
             Kind::Want(messages) => Self::Want(StreamRange::from_proto(&messages)?),

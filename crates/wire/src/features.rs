@@ -86,6 +86,10 @@ impl Features {
     /// Selection: a selective member receives only the channels that it names (docs/protocol.md section 4.19).
     pub const SELECTION: Self = Self(1 << 13);
 
+    /// Clients: a short-lived node is served by one or two members, and the others deliver the runs of a script in order
+    /// (docs/protocol.md sections 3.13 and 4.21).
+    pub const CLIENTS: Self = Self(1 << 16);
+
     /// Every feature that this release offers.
     pub const SUPPORTED: Self = Self(
         Self::NEIGHBORHOOD.0
@@ -103,7 +107,8 @@ impl Features {
             | Self::CUSTODY.0
             | Self::EXPULSIONS.0
             | Self::SELECTION.0
-            | Self::SWARM.0,
+            | Self::SWARM.0
+            | Self::CLIENTS.0,
     );
 
     /// Creates a set from its bits.

@@ -145,7 +145,7 @@ pub use history::{HistoryAnswer, HistoryAsk, HistoryList, HistoryPart, HistoryPu
 pub use id::{Epoch, LinkNumber, MeshId, NodeId, ParseNodeIdError, Sequence, Signature};
 pub use introduction::{Introduce, Introduced};
 pub use large::{Assembly, Chunk, Large, Manifest, Put, Supply};
-pub use member::{Member, MemberFacts, MemberRecord, MemberStatus, UnsignedMember};
+pub use member::{Client, Member, MemberFacts, MemberRecord, MemberStatus, UnsignedMember};
 pub use name::{ChannelName, MemberName, MeshName, NameError};
 pub use neighborhood::{Balance, Coordinate, LinkKind, Pong, Shuffle, ShuffledNode};
 pub use pattern::{ChannelPattern, Channels, PatternError};

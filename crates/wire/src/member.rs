@@ -112,9 +112,20 @@ impl MemberFacts {
             websocket_url: None,
             intermittent: false,
             selective: false,
+            client: None,
             encoded: encoded.into(),
         }
     }
+}
+
+/// The kind of a *client*: a short-lived node that links to one or two members, and advertises no address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Client {
+    /// It only publishes. Its record travels with its messages, and it has no member table.
+    Unlisted,
+    /// All members list it.
+    Listed,
 }
 
 /// The encoded content of a member record that is not signed yet.
@@ -123,6 +134,7 @@ pub struct UnsignedMember {
     websocket_url: Option<Box<WebSocketUrl>>,
     intermittent: bool,
     selective: bool,
+    client: Option<Client>,
     archive: bool,
     scope: Option<Box<ArchiveScope>>,
     instance: Option<NonZeroU32>,
@@ -176,6 +188,16 @@ impl UnsignedMember {
         }
     }
 
+    /// Marks the node as a [client](MemberRecord::client), unless the record would become too large.
+    #[must_use]
+    pub fn client(self, client: Client) -> Self {
+        let unlisted = client == Client::Unlisted;
+        match self.encode_with(&proto::MemberFacts { client: true, unlisted, ..Default::default() }) {
+            Some(encoded) => Self { client: Some(client), encoded, ..self },
+            None => self,
+        }
+    }
+
     /// Returns the encoded facts with more fields, if they fit. Concatenated protobuf messages merge.
     fn encode_with(&self, fields: &proto::MemberFacts) -> Option<Bytes> {
         let encoded = [&self.encoded[..], &fields.encode_to_vec()].concat();
@@ -199,6 +221,7 @@ impl UnsignedMember {
             websocket_url: self.websocket_url,
             intermittent: self.intermittent,
             selective: self.selective,
+            client: self.client,
             encoded: self.encoded,
             signature,
         }))
@@ -225,6 +248,7 @@ struct Signed {
     websocket_url: Option<Box<WebSocketUrl>>,
     intermittent: bool,
     selective: bool,
+    client: Option<Client>,
     archive: bool,
     scope: Option<Box<ArchiveScope>>,
     instance: Option<NonZeroU32>,
@@ -284,6 +308,12 @@ impl MemberRecord {
     #[must_use]
     pub fn is_selective(&self) -> bool {
         self.0.selective
+    }
+
+    /// Returns which kind of client the node is, or `None` for an ordinary member.
+    #[must_use]
+    pub fn client(&self) -> Option<Client> {
+        self.0.client
     }
 
     /// Encodes the record for storage in a file.
@@ -351,11 +381,13 @@ impl MemberRecord {
         let websocket_url = websocket_url.and_then(|url| url.parse().ok()).map(Box::new);
         let intermittent = facts.intermittent;
         let selective = facts.selective;
+        let client = facts.client.then_some(if facts.unlisted { Client::Unlisted } else { Client::Listed });
         let facts = facts_from(facts)?;
         let signed = Signed {
             websocket_url,
             intermittent,
             selective,
+            client,
             archive,
             scope,
             instance,

@@ -108,6 +108,7 @@ const LAYOUTS: &[Layout] = &[
             "env",
             "uncertified",
             "stream",
+            "order",
             "baseline",
             "chunked",
             "tree",

@@ -107,7 +107,7 @@ pub(crate) struct MeshOptions {
     /// Private key file of this node, created if missing; default: a new identity for each run
     #[arg(long, value_name = "FILE", value_parser = path(), help_heading = MESH)]
     pub(crate) identity: Option<PathBuf>,
-    /// Folder for the epochs, known peers and lock of a node with --identity; default: beside the identity
+    /// Folder for what a node remembers between runs; default: beside the identity, and ~/.local/state/peerchannel for the order of calls
     #[arg(long, value_name = "DIR", value_parser = path(), help_heading = MESH)]
     pub(crate) state_dir: Option<PathBuf>,
     /// Do not cache the key of a --password-file, which speeds up repeated calls
@@ -160,7 +160,7 @@ pub(crate) struct MeshOptions {
     /// Protocol features to offer, for rolling upgrades and rollbacks: all (default), none (as the first
     /// release), or a list of neighborhood, membership, trees, history, receipts, byte-streams,
     /// request-sessions, large-messages, interest, grants, introductions, custody, epoch-recovery, expulsions,
-    /// selection, swarm
+    /// selection, swarm, clients
     #[arg(long, value_name = "LIST", help_heading = MESH, value_parser = parse_features)]
     #[serde(serialize_with = "features_text")]
     pub(crate) features: Option<Features>,
@@ -251,7 +251,7 @@ fn parse_preset(text: &str) -> Result<Preset, String> {
 }
 
 /// The protocol features and their names in `--features`.
-const FEATURES: [(&str, Features); 17] = [
+const FEATURES: [(&str, Features); 18] = [
     ("neighborhood", Features::NEIGHBORHOOD),
     ("membership", Features::MEMBERSHIP),
     ("trees", Features::TREES),
@@ -270,6 +270,7 @@ const FEATURES: [(&str, Features); 17] = [
     ("expulsions", Features::EXPULSIONS),
     ("selection", Features::SELECTION),
     ("swarm", Features::SWARM),
+    ("clients", Features::CLIENTS),
 ];
 
 fn parse_features(text: &str) -> Result<Features, String> {

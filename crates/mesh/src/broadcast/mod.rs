@@ -28,6 +28,7 @@ mod baseline;
 mod chunked;
 mod dispatch;
 pub(crate) mod env;
+mod order;
 mod repair;
 mod selection;
 mod stream;

@@ -32,7 +32,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_wire::{ChannelName, ControlFrame, StreamId, limits};
+use peerchannel_wire::{ChannelName, Client, ControlFrame, StreamId, limits};
 
 pub(crate) use self::channel_map::ChannelMap;
 pub(crate) use self::dials::{CandidateKey, Dial, DialPurpose};
@@ -74,6 +74,8 @@ pub(crate) struct Context {
     pub(crate) slept: Duration,
     pub(crate) leaving: Leaving,
     pub(crate) suspension: Suspension,
+    /// Which kind of client this node is, or `None` for an ordinary member.
+    pub(crate) client: Option<Client>,
     pub(crate) health: Health,
     /// The time until which this node suspects no member of having failed. It is set after this node was
     /// paused or its network changed.
@@ -105,6 +107,7 @@ impl Context {
             slept: Duration::ZERO,
             leaving: Leaving::No,
             suspension: Suspension::Active,
+            client: None,
             health: Health::default(),
             suspicion_paused_until: Time::ZERO,
             blames_self: false,
@@ -183,6 +186,11 @@ impl Context {
     /// Returns whether the node is suspended. Implements `Node::is_suspended`.
     pub(crate) fn is_suspended(&self) -> bool {
         self.suspension != Suspension::Active
+    }
+
+    /// Returns whether this node is a client that other members do not list.
+    pub(crate) fn is_unlisted(&self) -> bool {
+        self.client == Some(Client::Unlisted)
     }
 
     /// Records that the peer on `link` violated the protocol. The `node` module closes the link after the

@@ -110,6 +110,8 @@ pub(crate) enum Timer {
     Reminders,
     /// Checks the pipelines of the swarm for overdue batches.
     Swarm,
+    /// Makes a client that is still running an ordinary member.
+    Client,
 }
 
 /// Sentinel for a timer that is not set.
@@ -188,6 +190,7 @@ impl Timer {
             | Self::Selection
             | Self::Reminders
             | Self::Swarm
+            | Self::Client
             | Self::Repair(_)
             | Self::Suspect(_)
             | Self::Probe(..)

@@ -26,6 +26,7 @@ pub(crate) struct Closed {
     pub(crate) was_present: bool,
     /// Whether the link was carrying broadcasts and broke without a Disconnect.
     pub(crate) broke: bool,
+    pub(crate) was_client: bool,
     /// Whether this node disconnected from a neighbor that never acknowledged the Disconnect.
     pub(crate) unacknowledged: bool,
     /// The dial that opened the link. It is set only if the peer never answered this node's Connect frame.
@@ -105,6 +106,7 @@ impl Links {
             epoch: link.epoch,
             was_present: link.is_present(),
             broke: link.carries_floods() && matches!(loss, NeighborLoss::Lost(_)),
+            was_client: link.is_client,
             unacknowledged: dropped && timed_out,
             unanswered: link
                 .dial

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{Connect, ControlFrame, Epoch, LinkKind, LinkPurpose, NodeId, Welcome};
+use peerchannel_wire::{Connect, ControlFrame, Epoch, Features, LinkKind, LinkPurpose, NodeId, Welcome};
 
 use super::Links;
 use super::link::{Level, Link, LinkState};
@@ -21,6 +21,12 @@ use crate::time::Time;
 /// times the highest neighbor limit, plus capacity for direct links. Further links are closed without a
 /// reply.
 pub(crate) const LINKS_MAX: usize = 256;
+
+/// Maximum number of clients, beside the neighbors. Further ones are admitted like any other node.
+const CLIENTS_MAX: usize = LINKS_MAX / 2;
+
+/// Time after which a node that still claims to be a client is disconnected. It should have become a member long before.
+const CLIENT_STAY_MAX: Duration = Duration::from_secs(30);
 
 /// Time for which a link that heals a partition is protected from pruning.
 pub(crate) const HEALING: Duration = Duration::from_secs(30);
@@ -80,6 +86,7 @@ impl Links {
             low_power: false,
             peer_low_power: false,
             intermittent: false,
+            is_client: false,
             selection: None,
             verdict: None,
             status: NeighborStatus::default(),
@@ -132,12 +139,29 @@ impl Links {
         let peer = connect.member.facts().node;
         // A further link to the same peer inherits the flag from the first.
         let opened_to_heal = self.flooding().any(|link| link.peer == peer && link.opened_to_heal);
+        let has_room = self.iter().filter(|link| link.is_client).count() < CLIENTS_MAX;
         let Some(link) = self.get_mut(id) else { return };
+        link.is_client =
+            has_room && connect.member.client().is_some() && link.features.contains(Features::CLIENTS);
         link.purpose = connect.purpose;
         link.epoch = Some(connect.epoch);
         link.kind = if connect.kind == LinkKind::Far { LinkKind::Far } else { LinkKind::Near };
         link.opened_to_heal = opened_to_heal;
         link.coordinate = connect.coordinate;
+    }
+
+    /// Makes the links of a client those of an ordinary neighbor. Returns whether it had any.
+    pub(crate) fn end_client(&mut self, peer: NodeId) -> bool {
+        let mut was_client = false;
+        for link in self.iter_mut().filter(|link| link.peer == peer) {
+            was_client |= std::mem::take(&mut link.is_client);
+        }
+        was_client
+    }
+
+    pub(crate) fn overstayed_clients(&self, now: Time) -> Vec<LinkId> {
+        let clients = self.flooding().filter(|link| link.is_client);
+        clients.filter(|link| now.since(link.since) >= CLIENT_STAY_MAX).map(|link| link.id).collect()
     }
 
     /// Records the link parameters from the peer's Welcome.

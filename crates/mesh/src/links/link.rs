@@ -110,6 +110,8 @@ pub(crate) struct Link {
     pub(crate) peer_low_power: bool,
     /// Whether the peer may stop at any time, so that nothing should wait for it.
     pub(crate) intermittent: bool,
+    /// Whether the peer is a client of this node, so that the link takes no neighbor slot.
+    pub(crate) is_client: bool,
     /// The channels that a selective peer receives, which are none until it says so. `None` for a full member.
     pub(crate) selection: Option<ChannelMap<()>>,
     /// The reason that `Event::NeighborDown` will report, if it was determined before the link closed.
@@ -160,14 +162,18 @@ impl Link {
         present && self.purpose == LinkPurpose::Neighbor
     }
 
-    /// Returns whether the link counts towards the neighbor limits: it is a neighbor link that is up or in
-    /// its handshake.
+    /// Returns whether this is a neighbor link that is up or in its handshake.
     pub(crate) fn counts(&self) -> bool {
         self.purpose == LinkPurpose::Neighbor
             && matches!(
                 self.state,
                 LinkState::Awaiting | LinkState::Connecting | LinkState::Testing { .. } | LinkState::Up
             )
+    }
+
+    /// Returns whether the link [counts](Self::counts), and is not that of a client.
+    pub(crate) fn takes_slot(&self) -> bool {
+        self.counts() && !self.is_client
     }
 
     /// Returns whether the peer receives and forwards every channel.

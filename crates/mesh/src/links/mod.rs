@@ -83,6 +83,11 @@ impl Links {
         self.iter().filter(|link| link.carries_floods())
     }
 
+    /// Iterates over the links of the overlay: those that carry broadcasts, except for the links of clients.
+    pub(crate) fn overlay(&self) -> impl Iterator<Item = &Link> {
+        self.flooding().filter(|link| !link.is_client)
+    }
+
     pub(crate) fn flooding_ids(&self) -> Vec<LinkId> {
         self.flooding().map(|link| link.id).collect()
     }
@@ -138,7 +143,7 @@ impl Links {
             }
         }
         let most = cx.config.dialable_high + HEALING_MAX;
-        debug_assert!(neighbors <= most, "{neighbors} neighbors of {most}");
+        debug_assert!(self.overlay().count() <= most, "{neighbors} neighbors of {most}");
         debug_assert!(
             neighbors == 0 || cx.suspension != Suspension::Suspended,
             "neighbors of a suspended node"

@@ -155,7 +155,9 @@ impl Links {
     pub(crate) fn send_extension(&self, cx: &mut Context, link: LinkId, extension: &Extension) {
         if self.supports(link, extension.feature()) {
             let paced = match extension {
-                Extension::TimelineRequest(stream) => Some(Paced::Essential(Paced::bytes([stream]))),
+                Extension::TimelineRequest(stream) | Extension::PredecessorRequest(stream) => {
+                    Some(Paced::Essential(Paced::bytes([stream])))
+                }
                 Extension::CustodyRequest(request) => {
                     Some(Paced::Repeatable(Paced::bytes(request.ranges.iter().map(StreamRange::stream))))
                 }

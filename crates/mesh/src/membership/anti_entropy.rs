@@ -66,6 +66,9 @@ impl Membership {
     /// Starts the comparison of member tables on a new link. This node sends the first digest if it opened
     /// the link, or if it is joining and needs a table.
     pub(crate) fn start_members(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        if env.cx.is_unlisted() {
+            return self.start_gossip(env, now, id);
+        }
         if !self.synced && self.snapshot.is_none() {
             let snapshot = Snapshot::new(now, self.table_size());
             env.cx.timers.set(Timer::Snapshot, snapshot.next_check(now));
@@ -224,6 +227,9 @@ impl Membership {
 
     pub(crate) fn compare_members(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let Some(link) = env.links.get(id).filter(|link| link.compares()) else { return };
+        if env.cx.is_unlisted() || self.members.is_unlisted(link.peer) {
+            return;
+        }
         self.peers.of_mut(link).compare_at =
             now + if self.peers.of(link).agreed { COMPARE_INTERVAL } else { COMPARE_RETRY };
         self.peers.of_mut(link).exchanges_until = now + EXCHANGE_WITHIN;

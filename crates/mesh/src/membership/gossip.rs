@@ -83,7 +83,9 @@ impl Membership {
     /// announcement of its new version.
     pub(crate) fn spread(&mut self, env: &mut Env<'_>, now: Time, node: NodeId, except: Option<LinkId>) {
         let mut links = env.links.flooding_ids();
-        links.retain(|id| Some(*id) != except);
+        let is_unlisted =
+            |id| env.links.get(id).is_some_and(|link| link.is_client && self.members.is_unlisted(link.peer));
+        links.retain(|id| Some(*id) != except && !is_unlisted(*id));
         let calm = self.rumors.take_full_push_token(now);
         // Departures are pushed to all neighbors. Announcing only a failed member's mark would raise a doubt.
         if calm || links.len() <= EAGER_FANOUT || !(node == env.cx.me.node || self.members.is_alive(node)) {
@@ -185,17 +187,19 @@ impl Membership {
         let doubts = std::mem::take(&mut queue.doubts);
         let (mut members, mut bytes) = (Vec::new(), 0);
         while bytes < FRAME_BYTES && members.len() < POSITIONS_MAX {
+            let queue = self.gossip.of_mut(link);
             let Some(node) = queue.fresh.pop_first().or_else(|| queue.missing.pop_first()) else { break };
             let member = if node == env.cx.me.node {
                 self.record.clone().map(|record| Member { status: MemberStatus::Alive, record })
             } else {
-                self.members.get(node).or_else(|| self.former.get(node)).cloned()
+                self.statement_to_send(node)
             };
             // The member was removed from the table meanwhile.
             let Some(member) = member else { continue };
             bytes += member.record.encoded_len();
             members.push(member);
         }
+        let queue = self.gossip.of_mut(link);
         let more = !queue.is_empty();
         let compare = !more && std::mem::take(&mut queue.compare_after);
         if !members.is_empty() {

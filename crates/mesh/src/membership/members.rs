@@ -13,7 +13,7 @@
 //! tables. The sample size and the level give an estimate of the mesh size (adaptive sampling, Wegman;
 //! docs/decisions/0006).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -33,6 +33,10 @@ pub(crate) const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(600);
 /// Time after which a member that stays suspended is declared failed. A suspended member has no links, so
 /// there is no other way to detect its failure. The value is a guess, which lets a machine sleep overnight.
 const SUSPENDED_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+
+/// Time after which a client is declared failed unless its record has changed. It has no address to probe, so nobody
+/// would notice if it failed together with its neighbors.
+const CLIENT_LIFETIME: Duration = Duration::from_secs(60);
 
 /// Maximum sampling level of the member table. At this level the table holds one member in 10^11, which
 /// suffices for any mesh.
@@ -151,6 +155,8 @@ pub(crate) struct Members {
     /// (`bound`) and a deadline. Until the deadline, no join events are emitted for members that the previous
     /// threshold excluded.
     widened: Option<(u64, Time)>,
+    /// The tombstones of unlisted clients with their times, oldest first. Some may have been replaced or removed.
+    departed_clients: VecDeque<(NodeId, Time)>,
     max: usize,
 }
 
@@ -167,6 +173,7 @@ impl Members {
             sum: MemberSum::default(),
             oldest_tombstone: None,
             widened: None,
+            departed_clients: VecDeque::new(),
             max,
         }
     }
@@ -309,6 +316,7 @@ impl Members {
         row.sum = MemberSum::of(&MemberMark::of(&member));
         (row.member, row.since) = (member, now);
         row.recalled = false;
+        row.unlisted = false;
         self.count(place, was_present, present);
         self.add_to_sum(node);
         self.enforce_limits();
@@ -448,11 +456,15 @@ impl Members {
         member
     }
 
-    /// Returns the members that have been suspended for longer than `SUSPENDED_LIFETIME`.
+    /// Returns the members that have been suspended for `SUSPENDED_LIFETIME`, or clients for `CLIENT_LIFETIME`.
     pub(super) fn overdue(&self, now: Time) -> Vec<Member> {
-        let rows = self.table.iter().filter(|row| row.is_alive() && !is_present(&row.member));
-        let overdue = rows.filter(|row| now.since(row.since) >= SUSPENDED_LIFETIME);
-        overdue.map(|row| row.member.clone()).collect()
+        let is_overdue = |row: &&Row| {
+            let age = now.since(row.since);
+            let is_client = row.member.record.client().is_some() && !row.linked;
+            (is_client && age >= CLIENT_LIFETIME) || (!is_present(&row.member) && age >= SUSPENDED_LIFETIME)
+        };
+        let alive = self.table.iter().filter(|row| row.is_alive());
+        alive.filter(is_overdue).map(|row| row.member.clone()).collect()
     }
 
     /// Marks a tombstone as one of a long-past departure, which comparisons of tables omit.
@@ -462,6 +474,29 @@ impl Members {
         if std::mem::take(&mut row.counted) {
             self.sum = self.sum.minus(row.sum);
         }
+    }
+
+    /// Marks the row of a client as one that comparisons of tables omit.
+    pub(super) fn mark_unlisted(&mut self, node: NodeId) {
+        let Some(row) = self.table.get_mut(node) else { return };
+        row.unlisted = true;
+        if std::mem::take(&mut row.counted) {
+            self.sum = self.sum.minus(row.sum);
+        }
+        if !row.is_alive() {
+            self.departed_clients.push_back((node, row.since));
+        }
+        // They arrive without a rate limit, so they must displace one another instead of other tombstones.
+        if self.departed_clients.len() > self.max
+            && let Some((oldest, since)) = self.departed_clients.pop_front()
+            && self.table.get(oldest).is_some_and(|row| row.unlisted && row.since == since && !row.linked)
+        {
+            self.remove(oldest);
+        }
+    }
+
+    pub(crate) fn is_unlisted(&self, node: NodeId) -> bool {
+        self.table.get(node).is_some_and(|row| row.unlisted)
     }
 
     /// Iterates over the members, without those whose records were fetched only to verify old messages.

@@ -13,6 +13,7 @@
 
 mod anti_entropy;
 mod certificates;
+mod clients;
 mod digest_ranges;
 mod doubts;
 mod flap_damping;

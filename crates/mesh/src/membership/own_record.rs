@@ -117,7 +117,7 @@ impl Membership {
 
     /// Publishes a change to this node's record. If the first record is still being signed, signs a
     /// replacement that includes the change.
-    pub(super) fn amend_own_record(&mut self, cx: &mut Context, now: Time) {
+    pub(crate) fn amend_own_record(&mut self, cx: &mut Context, now: Time) {
         if self.record.is_some() {
             return self.change_own_record(cx, now, Duration::ZERO);
         }
@@ -128,7 +128,7 @@ impl Membership {
 
     fn own_facts(&self, cx: &Context) -> MemberFacts {
         MemberFacts {
-            addresses: cx.me.addresses.clone(),
+            addresses: if cx.client.is_some() { Vec::new() } else { cx.me.addresses.clone() },
             metadata: self.metadata.clone(),
             dialable: self.dialable,
             suspended: cx.is_suspended(),
@@ -149,6 +149,9 @@ impl Membership {
         }
         if cx.config.selective {
             unsigned = unsigned.selective();
+        }
+        if let Some(client) = cx.client {
+            unsigned = unsigned.client(client);
         }
         if let Some(url) = &self.websocket_url {
             unsigned = unsigned.with_websocket_url(url);
@@ -233,7 +236,9 @@ impl Membership {
         if cx.me.addresses != addresses {
             cx.me.addresses = addresses;
             self.dialable = false;
-            self.change_own_record(cx, now, Duration::ZERO);
+            if cx.client.is_none() {
+                self.change_own_record(cx, now, Duration::ZERO);
+            }
         }
     }
 

@@ -104,7 +104,12 @@ impl Membership {
         self.peers.remove(id);
         self.gossip.remove(id);
         self.on_link_ending(env, now, id);
-        if closed.broke {
+        if closed.broke && closed.was_client && self.members.is_unlisted(closed.peer) {
+            // No other member knows it. If it is still running, it returns as an ordinary member.
+            if let Some(epoch) = closed.epoch {
+                self.on_member_left(env, now, closed.peer, epoch);
+            }
+        } else if closed.broke {
             self.suspect(env, now, closed.peer);
         } else if closed.unacknowledged {
             self.suspect_unless_answered(env, now, closed.peer, UNACKNOWLEDGED_DELAY);

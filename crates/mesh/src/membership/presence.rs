@@ -77,9 +77,17 @@ impl Membership {
             self.settle(env.links, from, node);
             return self.complete_snapshot(env.cx, now, node);
         }
+        if self.members.is_unlisted(node)
+            && status != MemberStatus::Alive
+            && known.is_some_and(|known| known.record == member.record)
+        {
+            // Another neighbor has passed on the same messages.
+            return;
+        }
         let news = known.is_none_or(|known| rank(&member) > rank(known));
         let verified = known.is_some_and(|known| known.record == member.record);
-        let (is_unknown, is_end) = (known.is_none(), status != MemberStatus::Alive && news);
+        let is_unknown = known.is_none();
+        let is_end = status != MemberStatus::Alive && news && !self.stays_unlisted(env, Some(from), &member);
         if is_end && !self.is_recalled(&member) && !self.may_report_departure(env, now, from, is_unknown) {
             return env.cx.overloaded("reports of members that are gone");
         }
@@ -158,7 +166,15 @@ impl Membership {
         let level = self.members.level();
         // For a known member, the table already has the flag.
         let linked = self.members.get(node).is_none() && env.links.reaches(node);
+        let is_unlisted = self.members.is_news(member, || linked) && self.stays_unlisted(env, from, member);
         let change = self.members.apply(member.clone(), linked, now);
+        if is_unlisted {
+            self.members.mark_unlisted(node);
+        }
+        if is_unlisted && change == Change::Nothing {
+            // This node has never served the client, and needs the record only for its messages.
+            self.members.mark_recalled(node);
+        }
         self.rumors.note_heard(node);
         self.check_member_epoch(env, now, from, member, &change);
         // Only members in the sample cause member events, even if they are neighbors.
@@ -203,7 +219,7 @@ impl Membership {
         }
         self.events.push_back(MembershipEvent::Changed(member.clone()));
         // A neighbor outside the sample is not gossiped.
-        if !inside {
+        if !inside || is_unlisted {
             return;
         }
         // New epochs are rate limited too, since a member can raise its epoch as easily as its incarnation.
@@ -277,7 +293,7 @@ impl Membership {
         env.cx.timers.set(Timer::RefineSample, now + pause);
     }
 
-    /// Declares the failure of every member that has been suspended for too long.
+    /// Declares the failure of every member that has been suspended, or a client, for too long.
     pub(crate) fn expire_suspended(&mut self, env: &mut Env<'_>, now: Time) {
         if env.cx.is_suspended() || env.cx.leaving != Leaving::No {
             return; // no neighbor would receive the report

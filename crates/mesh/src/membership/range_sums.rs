@@ -43,7 +43,7 @@ impl Members {
         (self.sum, self.oldest_tombstone) = (MemberSum::default(), None);
         let (level, bound) = (self.level, self.bound);
         for row in self.table.iter_mut() {
-            row.counted = !row.recalled && (level == 0 || row.place < bound);
+            row.counted = row.is_shared() && (level == 0 || row.place < bound);
             if row.counted {
                 self.sum = self.sum.plus(row.sum);
                 if !row.is_alive() && self.oldest_tombstone.is_none_or(|first| row.since < first) {
@@ -75,7 +75,7 @@ impl Members {
         }
         self.oldest_tombstone = None;
         let (level, bound) = (self.level, self.bound);
-        for row in self.table.iter_mut().filter(|row| !row.is_alive()) {
+        for row in self.table.iter_mut().filter(|row| !row.is_alive() && row.is_shared()) {
             let counts = now.since(row.since) < TOMBSTONE_COMPARED_FOR && (level == 0 || row.place < bound);
             if counts != std::mem::replace(&mut row.counted, counts) {
                 self.sum = if counts { self.sum.plus(row.sum) } else { self.sum.minus(row.sum) };
@@ -102,7 +102,7 @@ impl Members {
 
 fn is_compared(row: &Row, level: u32, bound: u64, now: Time) -> bool {
     let fresh = row.is_alive() || now.since(row.since) < TOMBSTONE_COMPARED_FOR;
-    fresh && !row.recalled && (level == 0 || row.place < bound)
+    fresh && row.is_shared() && (level == 0 || row.place < bound)
 }
 
 #[cfg(test)]

@@ -35,16 +35,23 @@ pub(crate) struct Row {
     pub(crate) counted: bool,
     /// Whether the member departed long ago, and its record was fetched only to verify its messages.
     pub(crate) recalled: bool,
+    /// Whether the member is an unlisted client, whose record is neither gossiped nor compared.
+    pub(crate) unlisted: bool,
 }
 
 impl Row {
     pub(crate) fn new(member: Member, since: Time, place: u64, sum: MemberSum, linked: bool) -> Self {
         let head = head(&member.record.facts().node);
-        Self { head, member, since, place, sum, linked, counted: false, recalled: false }
+        Self { head, member, since, place, sum, linked, counted: false, recalled: false, unlisted: false }
     }
 
     pub(crate) fn node(&self) -> NodeId {
         self.member.record.facts().node
+    }
+
+    /// Returns whether other members are expected to have this row too.
+    pub(crate) const fn is_shared(&self) -> bool {
+        !self.recalled && !self.unlisted
     }
 
     pub(crate) fn is_alive(&self) -> bool {

@@ -66,6 +66,7 @@ impl Node {
     fn on_membership_event(&mut self, now: Time, event: MembershipEvent) {
         match event {
             MembershipEvent::Changed(member) => {
+                self.note_client_changed(now, &member);
                 self.overlay.on_member_changed(&mut overlay_env!(self), now, &member);
                 self.direct.fail_directs_to_absent(&mut direct_env!(self), member.record.facts().node);
             }

@@ -42,6 +42,9 @@ impl Node {
             Extension::TimelineRequest(stream) => {
                 self.broadcast.send_timelines(&mut broadcast_env!(self), now, from, [stream]);
             }
+            Extension::PredecessorRequest(stream) => {
+                self.broadcast.on_predecessor_request(&mut broadcast_env!(self), now, from, stream);
+            }
             Extension::CustodyRequest(request) => {
                 self.publish.on_custody_request(&mut publish_env!(self), now, from, request);
             }
@@ -97,6 +100,9 @@ impl Node {
         if let Some((older, since)) = self.broadcast.neighbor_to_ask(&self.links, now) {
             self.links.claim_absence(older, since);
             self.publish.send_status(&mut publish_env!(self), now, older);
+        }
+        if self.cx.client.is_some() && !status.custodian {
+            self.overlay.maintain_soon(&mut self.cx, now);
         }
         self.publish.ack_unsynced(&mut publish_env!(self));
         if change.first {

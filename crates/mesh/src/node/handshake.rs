@@ -37,7 +37,8 @@ impl Node {
         let closed = self.cx.is_closing() || self.cx.is_suspended() || self.policy.bans().has(opened.peer);
         let redundant = dial.as_ref().is_some_and(|dial| dial.purpose != DialPurpose::Direct)
             && (self.links.awaits_welcome(opened.peer)
-                || self.links.would_dispute(&self.cx, now, opened.peer));
+                || self.links.would_dispute(&self.cx, now, opened.peer)
+                || self.overlay.is_served(&self.cx, &self.links));
         if closed || redundant || opened.peer == self.cx.me.node || self.links.len() >= LINKS_MAX {
             self.overlay.abort_swap_or_rotation(&mut self.cx, now, opened.dial, None);
             return self.cx.push_output(Output::Close { link: opened.link, cause: CloseCause::Unwanted });
@@ -142,6 +143,7 @@ impl Node {
             }
             return self.welcome(now, id, &connect);
         }
+        self.become_member(now);
         self.broadcast.readmit(peer, connect.epoch);
         if self.epochs.reject_stale_join(&mut epochs_env!(self), now, id, &connect.member, connect.joining) {
             return self.refuse(now, id, RefuseReason::StaleEpoch);
@@ -303,6 +305,7 @@ impl Node {
         if !known {
             self.cx.emit(Event::NeighborUp { node: peer, address });
         }
+        self.start_client_timer(now);
         self.publish.start_pacing(&self.links, now, id);
         self.publish.send_status(&mut publish_env!(self), now, id);
         self.broadcast.note_online(now);

@@ -15,6 +15,7 @@
 
 mod api;
 mod bans;
+mod client;
 mod events;
 mod extension;
 mod frames;

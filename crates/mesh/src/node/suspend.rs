@@ -28,6 +28,7 @@ impl Node {
     /// no effect while leaving or suspended.
     pub fn suspend(&mut self, now: Time) {
         if self.cx.leaving == Leaving::No && self.cx.suspension == Suspension::Active {
+            self.become_member(now);
             self.cx.suspension = Suspension::Pausing;
             self.direct.fail_directs_unsent(&mut self.cx, DirectError::Suspended);
             self.membership.change_own_record(&mut self.cx, now, Duration::ZERO);

@@ -218,6 +218,7 @@ impl Node {
             self.broadcast.note_offline(now);
             self.policy.lift_backoffs(now);
             self.overlay.on_isolated(&mut self.cx, now);
+            self.become_member(now);
         }
         self.cx.pacing.forget_link(id);
         self.broadcast.on_neighbor_down(&mut broadcast_env!(self), now, id);

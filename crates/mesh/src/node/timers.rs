@@ -62,6 +62,8 @@ impl Node {
                     self.membership.on_suspicion_deadline(&mut membership_env!(self), now, node);
                 }
                 Timer::Probe(nonce, node) => self.membership.expire_probe(&mut self.cx, nonce, node),
+                Timer::Client => self.become_member(now),
+                Timer::OwnRecord if self.cx.is_unlisted() => self.become_listed(now),
                 Timer::OwnRecord => self.membership.on_own_record_due(&mut self.cx, now),
                 Timer::GossipFlush(link) => {
                     self.membership.flush_gossip(&mut membership_env!(self), now, link);
@@ -116,6 +118,9 @@ impl Node {
     fn expire_state(&mut self, now: Time) {
         self.membership.expire_suspended(&mut membership_env!(self), now);
         for id in self.membership.unproven_links(&self.links, now) {
+            self.drop_link(now, id, DisconnectReason::NotUsefulNeighbor);
+        }
+        for id in self.links.overstayed_clients(now) {
             self.drop_link(now, id, DisconnectReason::NotUsefulNeighbor);
         }
         self.membership.forget_tombstones(now, |node| self.broadcast.streams().has_origin(node));

@@ -87,7 +87,7 @@ impl Overlay {
     }
 
     fn is_linked(&self, links: &Links) -> bool {
-        links.flooding().next().is_some()
+        links.overlay().next().is_some()
     }
 
     pub(crate) fn set_awaits_baseline(&mut self, awaits: bool) {

@@ -81,7 +81,7 @@ impl Overlay {
             return None;
         }
         let mut counts: Vec<(usize, &MemberName)> = Vec::new();
-        for holder in env.links.flooding().filter_map(|link| self.foreign_holder(env, link.peer)) {
+        for holder in env.links.overlay().filter_map(|link| self.foreign_holder(env, link.peer)) {
             match counts.iter_mut().find(|(_, counted)| *counted == holder) {
                 Some((count, _)) => *count += 1,
                 None => counts.push((1, holder)),
@@ -131,7 +131,7 @@ impl Overlay {
             self.neighborhood.beside = SearchBackoff::default();
             return false;
         };
-        let others = env.links.flooding().filter(|link| !self.is_in_crowd(env, Some(&crowd), link)).count();
+        let others = env.links.overlay().filter(|link| !self.is_in_crowd(env, Some(&crowd), link)).count();
         if others >= self.wanted_outside_crowd(env)
             || !self.neighborhood.beside.is_due(now, others, &mut env.cx.rng)
         {

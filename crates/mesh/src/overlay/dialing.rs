@@ -71,7 +71,7 @@ impl Overlay {
     }
 
     fn back_off_candidate(&mut self, env: &mut Env<'_>, now: Time, key: CandidateKey, failure: &DialFailure) {
-        let isolated = env.links.flooding().next().is_none();
+        let isolated = env.links.overlay().next().is_none();
         let given_up = match failure {
             DialFailure::Oneself => {
                 self.passive.failed_permanently(key, now, &mut env.cx.rng);
@@ -145,7 +145,7 @@ impl Overlay {
 
     /// Adds a former neighbor to the passive view.
     pub(crate) fn keep_as_candidate(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
-        let Some(link) = env.links.get(id) else { return };
+        let Some(link) = env.links.get(id).filter(|link| !link.is_client) else { return };
         let (peer, coordinate, rtt) = (link.peer, link.coordinate, link.rtt);
         let (dialed, measured) = (link.opened_by_us(), link.round_trips.count() > 0);
         let Some(address) = self.address_of(env.membership, link) else { return };
@@ -174,7 +174,7 @@ impl Overlay {
     /// Handles a link that was closed and removed.
     pub(crate) fn note_closed(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, closed: &Closed) {
         self.peers.remove(id);
-        if closed.broke && self.reservoir.lost_link(now, env.links.flooding().count()) {
+        if closed.broke && !closed.was_client && self.reservoir.lost_link(now, env.links.overlay().count()) {
             self.on_partition_suspected(env, now);
         }
         if closed.unanswered.is_some() {

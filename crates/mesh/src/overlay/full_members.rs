@@ -84,7 +84,7 @@ fn wanted(env: &Env<'_>) -> usize {
         0
     } else if env.cx.config.selective {
         OF_SELECTIVE_MEMBER
-    } else if env.links.flooding().any(|link| link.selection.is_some()) {
+    } else if env.links.overlay().any(|link| link.selection.is_some()) {
         OF_FULL_MEMBER
     } else {
         0
@@ -92,7 +92,7 @@ fn wanted(env: &Env<'_>) -> usize {
 }
 
 fn full_neighbors(env: &Env<'_>) -> usize {
-    env.links.flooding().filter(|link| link.selection.is_none()).count()
+    env.links.overlay().filter(|link| link.selection.is_none()).count()
 }
 
 /// Returns whether this node has too few full neighbors even if its pending dials succeed.
@@ -109,6 +109,6 @@ fn is_short_of_dials(env: &Env<'_>) -> bool {
         .values()
         .filter(|dial| dial.purpose == DialPurpose::Neighbor)
         .filter_map(|dial| dial.node);
-    let opening = env.links.iter().filter(|link| link.counts() && !link.is_up()).map(|link| link.peer);
+    let opening = env.links.iter().filter(|link| link.takes_slot() && !link.is_up()).map(|link| link.peer);
     full_neighbors(env) + dialed.chain(opening).filter(is_full).count() < wanted(env)
 }

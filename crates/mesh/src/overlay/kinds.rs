@@ -123,13 +123,13 @@ impl Overlay {
     /// Returns the neighbor limit plus the number of healing links, which may exceed that limit. Implements
     /// `Node::neighbors_at_most`.
     pub(crate) fn neighbors_at_most(&self, cx: &Context, links: &Links, membership: &Membership) -> usize {
-        let healing = links.flooding().filter(|link| link.heals_until.is_some());
+        let healing = links.overlay().filter(|link| link.heals_until.is_some());
         self.neighbors_max_now(cx, membership) + healing.count().min(HEALING_MAX)
     }
 
     /// Returns the neighbors to dial first after a restart. Implements `Node::anchors`.
     pub(crate) fn anchors(&self, links: &Links, membership: &Membership) -> Vec<Candidate> {
-        let mut neighbors: Vec<&Link> = links.flooding().collect();
+        let mut neighbors: Vec<&Link> = links.overlay().collect();
         neighbors.sort_by_key(|link| (link.kind != LinkKind::Far, link.since, link.id));
         let candidates = neighbors.into_iter().filter_map(|link| {
             // The record of a neighbor that has just dialed this node may still be unverified.
@@ -164,11 +164,11 @@ impl Overlay {
     }
 
     fn far_links(&self, links: &Links) -> usize {
-        links.flooding().filter(|link| link.kind == LinkKind::Far).count()
+        links.overlay().filter(|link| link.kind == LinkKind::Far).count()
     }
 
     pub(super) fn own_far_links(&self, links: &Links) -> usize {
-        links.flooding().filter(|link| self.is_own_far(link)).count()
+        links.overlay().filter(|link| self.is_own_far(link)).count()
     }
 
     /// Returns whether a link is a far link that this node opened.
@@ -211,7 +211,7 @@ impl Overlay {
         }
         let dialing = env.cx.dials.values().filter(|dial| dial.kind == LinkKind::Far).count();
         let connecting = env.links.iter().filter(|link| {
-            link.opened_by_us() && link.kind == LinkKind::Far && link.counts() && !link.is_up()
+            link.opened_by_us() && link.kind == LinkKind::Far && link.takes_slot() && !link.is_up()
         });
         let coming = dialing + connecting.count();
         let own = self.own_far_links(env.links) + coming < self.own_far_min(env.cx);
@@ -228,7 +228,7 @@ impl Overlay {
         if let Some(key) = self.choose_outside_crowd(env, now) {
             return Some(key);
         }
-        let linked = env.links.flooding().next().is_some();
+        let linked = env.links.overlay().next().is_some();
         if !linked {
             let skip = |node| env.links.reaches(node) || env.policy.avoids(node);
             if let Some(key) = self.passive.longest_waiting(now, &mut env.cx.rng, skip) {
@@ -256,7 +256,7 @@ impl Overlay {
     /// Returns whether to skip `node` as a dial target because it is suspended. Only a node without neighbors
     /// dials suspended members. Other nodes learn from their neighbors when a member resumes.
     pub(super) fn skips_suspended(&self, env: &Env<'_>, node: NodeId) -> bool {
-        env.membership.members().is_suspended(node) && env.links.flooding().next().is_some()
+        env.membership.members().is_suspended(node) && env.links.overlay().next().is_some()
     }
 
     fn choose_far(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
@@ -298,7 +298,7 @@ impl Overlay {
     fn far_links_into(&self, env: &Env<'_>, network: (u64, bool)) -> usize {
         let is_there = |address: &SocketAddr| prefix(address.ip()) == Some(network);
         let own = env.links.iter().filter(|link| {
-            link.kind == LinkKind::Far && link.opened_by_us() && link.counts() && is_there(&link.address)
+            link.kind == LinkKind::Far && link.opened_by_us() && link.takes_slot() && is_there(&link.address)
         });
         let dials = env.cx.dials.values().filter(|dial| dial.kind == LinkKind::Far);
         let coming = dials

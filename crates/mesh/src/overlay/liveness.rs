@@ -124,7 +124,7 @@ impl Overlay {
     /// Returns whether to keep `peer` as a neighbor after it answered a liveness check. The link is kept if
     /// this node has fewer than `neighbors_low` links.
     pub(crate) fn lacks(&self, env: &Env<'_>, peer: NodeId) -> bool {
-        let linked = env.links.iter().filter(|link| link.counts()).count();
+        let linked = env.links.iter().filter(|link| link.takes_slot()).count();
         let open = self.passive.takes_referrals() && !env.links.reaches(peer);
         open && linked < env.cx.config.neighbors_low
     }

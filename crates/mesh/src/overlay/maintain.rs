@@ -95,7 +95,7 @@ impl Overlay {
         self.resolving = false;
         self.answers += 1;
         self.add_resolved(env, now, candidates);
-        let neighbors = env.links.flooding().count();
+        let neighbors = env.links.overlay().count();
         let max = if neighbors == 0 {
             RESOLVE_ISOLATED_MAX
         } else if self.lacks_neighbors(env) {
@@ -138,7 +138,7 @@ impl Overlay {
     /// Counts the neighbors, excluding those that dialed this node to heal a partition. They are excluded
     /// because any peer, including an attacker, can obtain a link by claiming to heal a partition.
     fn own_neighbors(&self, links: &Links) -> usize {
-        links.flooding().filter(|link| !link.opened_to_heal).count()
+        links.overlay().filter(|link| !link.opened_to_heal).count()
     }
 
     /// Returns whether this node has too few neighbors for the number of known members. If so, it queries the
@@ -165,7 +165,7 @@ impl Overlay {
             // The last query may have been scheduled while the node had enough neighbors.
             env.cx.timers.set_by(Timer::Resolve, now + RESOLVE_LACKING_MAX);
         }
-        let linked = env.links.iter().filter(|link| link.counts() && !link.opened_to_heal).count();
+        let linked = env.links.iter().filter(|link| link.takes_slot() && !link.opened_to_heal).count();
         self.passive.set_needy(linked < env.cx.config.neighbors_low);
         let mut needs_links = false;
         for _ in 0..DIALS_MAX {
@@ -198,6 +198,7 @@ impl Overlay {
                 None
             },
             self.passive.next_hedge(now),
+            self.next_client_dial(env.cx, now),
             self.neighborhood.top_up,
             Some(self.neighborhood.beside.at).filter(|at| *at > now),
             Some(self.neighborhood.deliverers.at).filter(|at| *at > now),
@@ -217,11 +218,15 @@ impl Overlay {
     /// With fewer than `neighbors_low` links, this node dials immediately. Between that limit and the target,
     /// it dials at intervals, because inbound links may fill the free slots.
     fn wants_to_dial(&mut self, env: &mut Env<'_>, now: Time) -> bool {
+        if env.cx.client.is_some() {
+            return self.client_wants_to_dial(env, now);
+        }
         // Links opened to heal a partition do not count towards the target.
         let own = |link: &&Link| !link.opened_to_heal;
-        let linked = env.links.iter().filter(|link| link.counts() && (link.is_up() || link.opened_by_us()));
+        let linked =
+            env.links.iter().filter(|link| link.takes_slot() && (link.is_up() || link.opened_by_us()));
         let have = linked.filter(own).count() + self.passive.promising(now);
-        let healing = env.links.flooding().filter(own).filter(|link| link.is_healing(now)).count();
+        let healing = env.links.overlay().filter(own).filter(|link| link.is_healing(now)).count();
         if self.wants_full_member(env, now) {
             return true;
         }
@@ -239,7 +244,7 @@ impl Overlay {
         // outbound links at a time (a guess), and give each two seconds to deliver.
         if env.policy.is_eclipsed(env.links, now) {
             let young = |link: &&Link| link.opened_by_us() && now.since(link.since) < Duration::from_secs(2);
-            return self.passive.promising(now) + env.links.flooding().filter(young).count() < 4;
+            return self.passive.promising(now) + env.links.overlay().filter(young).count() < 4;
         }
         let missing = have < self.wanted(env)
             || (self.own_far_missing(env) > 0
@@ -300,7 +305,7 @@ impl Overlay {
             env.cx.dials.remove(&dial);
             return None;
         };
-        if env.links.flooding().next().is_none() && now.since(env.cx.started) > ALONE_FOR_LONG {
+        if env.links.overlay().next().is_none() && now.since(env.cx.started) > ALONE_FOR_LONG {
             env.cx.stats.isolated_retries += 1;
         }
         env.cx.push_output(Output::Dial { dial, candidate });
@@ -308,7 +313,7 @@ impl Overlay {
     }
 
     pub(crate) fn maintain_if_below_target(&mut self, env: &mut Env<'_>, now: Time) {
-        if env.links.flooding().count() < self.wanted(env) {
+        if env.links.overlay().count() < self.wanted(env) {
             env.cx.timers.set_by(Timer::Maintain, now);
         }
     }

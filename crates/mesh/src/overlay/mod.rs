@@ -14,6 +14,7 @@
 mod bootstrap;
 mod candidate;
 mod certificate_limit;
+mod client;
 mod custodians;
 mod dialing;
 mod full_members;

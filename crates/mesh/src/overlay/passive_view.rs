@@ -409,6 +409,11 @@ impl PassiveView {
         self.dials.values().filter(|since| now.since(**since) < HEDGE).count()
     }
 
+    /// Iterates over the times at which the pending dials began.
+    pub(super) fn dial_times(&self) -> impl Iterator<Item = Time> {
+        self.dials.values().copied()
+    }
+
     /// Returns the next time at which a pending dial becomes older than `HEDGE`. This node may then dial
     /// another candidate in parallel.
     pub(super) fn next_hedge(&self, now: Time) -> Option<Time> {

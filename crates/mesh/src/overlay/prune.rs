@@ -62,11 +62,11 @@ impl Overlay {
     /// A link is more useful the fewer of its messages are duplicates. Among equally useful links, the newest
     /// is chosen. Outbound far links are chosen last.
     pub(crate) fn link_to_shed(&self, env: &Env<'_>, now: Time, most: usize) -> Option<LinkId> {
-        if env.links.flooding().count() <= most {
+        if env.links.overlay().count() <= most {
             return None;
         }
         let crowd = self.crowd(env);
-        let ranked = env.links.flooding().map(|link| {
+        let ranked = env.links.overlay().map(|link| {
             let far = env.membership.is_large(env.cx) && !self.is_replaceable(env, link);
             let rank = (self.is_own_far(link), far, useful_share(env.policy.scores().of(link)).unwrap_or(0));
             (
@@ -86,10 +86,10 @@ impl Overlay {
     /// Returns the next time at which a healing link may be pruned. Returns `None` unless this node is above
     /// its neighbor limit.
     pub(super) fn next_shed(&self, env: &Env<'_>, now: Time) -> Option<Time> {
-        if env.links.flooding().count() <= self.neighbors_max_now(env.cx, env.membership) {
+        if env.links.overlay().count() <= self.neighbors_max_now(env.cx, env.membership) {
             return None;
         }
-        let times = env.links.flooding().filter_map(|link| link.heals_until);
+        let times = env.links.overlay().filter_map(|link| link.heals_until);
         times.filter(|until| *until > now).min()
     }
 
@@ -142,7 +142,7 @@ impl Overlay {
     fn least_useful(&self, env: &Env<'_>, now: Time) -> Option<LinkId> {
         let crowd = self.crowd(env);
         let parts = |link: &Link| crowd.is_some() && !self.is_in_crowd(env, crowd.as_ref(), link);
-        let able = env.links.flooding().filter(|link| self.is_surplus(env, now, link) && !parts(link));
+        let able = env.links.overlay().filter(|link| self.is_surplus(env, now, link) && !parts(link));
         let worth_asking =
             able.filter(|link| self.peer_can_spare(env, now, link) || self.is_balance_stale(env, now, link));
         worth_asking
@@ -171,7 +171,7 @@ impl Overlay {
     /// Counts the links, excluding those that are healing a partition. Healing links must not cause other
     /// links to be pruned.
     fn lasting_links(&self, links: &Links, now: Time) -> usize {
-        links.flooding().filter(|link| !link.is_healing(now)).count()
+        links.overlay().filter(|link| !link.is_healing(now)).count()
     }
 
     /// Returns whether this node has more links than `neighbors_high`, not counting links that heal a
@@ -228,7 +228,7 @@ impl Overlay {
             return Balance { spare: 0, surplus: 0 };
         }
         // Links opened to heal a partition must not cause other links to be pruned.
-        let links = env.links.flooding().filter(|link| !link.opened_to_heal).count();
+        let links = env.links.overlay().filter(|link| !link.opened_to_heal).count();
         let above = |limit: usize| u32::try_from(links.saturating_sub(limit)).unwrap_or(u32::MAX);
         Balance { spare: above(env.cx.config.neighbors_low), surplus: above(self.wanted(env)) }
     }

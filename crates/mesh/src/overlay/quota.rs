@@ -100,8 +100,11 @@ impl Overlay {
         connect: &Connect,
         replaced: Option<LinkId>,
     ) -> Room {
+        if env.links.get(id).is_some_and(|link| link.is_client && !env.policy.backoff().has(link.peer)) {
+            return Room::Free;
+        }
         let others: Vec<LinkId> =
-            env.links.flooding().map(|link| link.id).filter(|id| Some(*id) != replaced).collect();
+            env.links.overlay().map(|link| link.id).filter(|id| Some(*id) != replaced).collect();
         let heals = connect.healing && self.admits_healer(env, now, id, others.len());
         let room = if heals { Room::Free } else { self.room_for(env, now, id, connect, others) };
         let urgency = match room {
@@ -200,7 +203,7 @@ impl Overlay {
             return None;
         }
         let made = |link: &Link| self.peers.of(link).urgency == Urgency::MadeRoom;
-        let of_others = env.links.flooding().filter(|link| made(link)).count();
+        let of_others = env.links.overlay().filter(|link| made(link)).count();
         let their_turn = of_others >= (self.neighbors_max_now(env.cx, env.membership) / URGENT_SHARE).max(1);
         let able = |link: &Link| {
             let young = self.peers.of(link).urgency != Urgency::None && now.since(link.since) < URGENT_KEPT;
@@ -230,7 +233,7 @@ impl Overlay {
         let predicted = connect.coordinate.and_then(|theirs| env.links.vivaldi().predict(&theirs));
         let slowest = env
             .links
-            .flooding()
+            .overlay()
             .filter(|link| link.id != id && self.is_replaceable(env, link))
             .map(|link| link.rtt)
             .max();

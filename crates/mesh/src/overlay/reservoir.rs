@@ -36,10 +36,11 @@ const ADDRESSES_MAX: usize = 4;
 /// Interval between dials to past members while no partition is suspected.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Interval between dials to past members while a partition is suspected. If the mesh has split in half, each
-/// dial has a 50 % chance of going to the other side. At this interval, a node makes ten such attempts in 20
-/// s.
+/// Interval between dials to past members while a partition is suspected.
 const PROBE_INTERVAL_PARTITION: Duration = Duration::from_secs(2);
+
+/// Number of connected members up to which each of them dials in every interval (a guess).
+const SMALL_MESH: usize = 16;
 
 /// Initial backoff after a failed dial to a member, which doubles with each failure.
 const BACKOFF_FIRST: Duration = Duration::from_secs(20);
@@ -232,7 +233,10 @@ impl Overlay {
             return;
         }
         // An isolated node may still list members as alive after it has dropped all its candidates.
-        let alone = env.links.flooding().next().is_none();
+        let alone = env.links.overlay().next().is_none();
+        let hurry = self.probes_reservoir_fast(env.links, now);
+        let interval = if hurry { PROBE_INTERVAL_PARTITION } else { PROBE_INTERVAL };
+        let has_turn = alone || has_turn(env, interval);
         let wanted = |node| {
             let lost = alone
                 || (env.membership.members().is_inside(node) && !env.membership.members().is_alive(node));
@@ -241,10 +245,12 @@ impl Overlay {
                 && !env.cx.dials.values().any(|dial| dial.node == Some(node))
         };
         // Further links would evict other neighbors when they come up.
-        let room = env.links.flooding().count()
-            < self.neighbors_max_now(env.cx, env.membership) + HEALING_MAX
+        let room = env.links.overlay().count() < self.neighbors_max_now(env.cx, env.membership) + HEALING_MAX
             && self.passive.takes_referrals();
-        if room && let Some(candidate) = self.reservoir.next(now, &mut env.cx.rng, wanted) {
+        if room
+            && has_turn
+            && let Some(candidate) = self.reservoir.next(now, &mut env.cx.rng, wanted)
+        {
             env.cx.stats.reservoir_probes += 1;
             let dial = env.policy.register_dial(
                 env.cx,
@@ -258,15 +264,14 @@ impl Overlay {
             );
             env.cx.push_output(Output::Dial { dial, candidate });
         }
-        let hurry = self.probes_reservoir_fast(env.links, now);
-        let pause = env.cx.rng.jitter(if hurry { PROBE_INTERVAL_PARTITION } else { PROBE_INTERVAL });
+        let pause = env.cx.rng.jitter(interval);
         env.cx.timers.set(Timer::Reservoir, now + pause);
     }
 
     /// Returns whether to dial past members more often than usual. This node does so while it suspects a
     /// partition, or while it is isolated and knows past members.
     pub(super) fn probes_reservoir_fast(&self, links: &Links, now: Time) -> bool {
-        let alone = links.flooding().next().is_none() && self.reservoir.len() > 0;
+        let alone = links.overlay().next().is_none() && self.reservoir.len() > 0;
         alone || self.reservoir.suspects_partition(now)
     }
 
@@ -298,6 +303,14 @@ impl Overlay {
     pub(crate) fn remove_from_reservoir(&mut self, node: NodeId) {
         self.reservoir.forget(node);
     }
+}
+
+/// Returns whether this node should dial in this `interval`, so that all connected members together dial about once a
+/// second. One answer heals a partition, while a dial to a machine that is off makes a LAN broadcast.
+fn has_turn(env: &mut Env<'_>, interval: Duration) -> bool {
+    let members = env.membership.members().estimate(env.cx.me.node);
+    let turns = usize::try_from(interval.as_secs()).unwrap_or(usize::MAX);
+    members <= turns.max(SMALL_MESH) || env.cx.rng.below(members) < turns
 }
 
 #[cfg(test)]

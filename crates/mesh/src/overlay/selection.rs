@@ -83,7 +83,7 @@ impl Overlay {
     }
 
     fn deliverers(&self, env: &Env<'_>) -> usize {
-        env.links.flooding().filter(|link| env.policy.delivers(env.links, link.id)).count()
+        env.links.overlay().filter(|link| env.policy.delivers(env.links, link.id)).count()
     }
 
     /// Returns whether too few neighbors deliver messages: fewer than half of the neighbor target. Always
@@ -135,7 +135,7 @@ impl Overlay {
     /// RTTs and referrals are not trusted, because an attacker can fake a low RTT or send many referrals. A
     /// resolver, in contrast, lists each node only once.
     fn choose_random_candidate(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
-        let linked = env.links.flooding().next().is_some();
+        let linked = env.links.overlay().next().is_some();
         let is_suspended = |node| linked && env.membership.members().is_suspended(node);
         let skip = |node| env.links.reaches(node) || env.policy.avoids(node) || is_suspended(node);
         let heard = |node| self.passive.is_referral(node);

@@ -99,7 +99,7 @@ impl Overlay {
                 && (link.opened_by_us() || says(link.peer));
             link.id != except && (delivers || (!by_score && link.opened_by_us()))
         };
-        let links: Vec<LinkId> = env.links.flooding().filter(worth).map(|link| link.id).collect();
+        let links: Vec<LinkId> = env.links.overlay().filter(worth).map(|link| link.id).collect();
         let chosen = env.cx.rng.sample(links, if by_score { ACTIVE + PASSIVE } else { ACTIVE });
         let links = chosen.into_iter().filter_map(|id| env.links.get(id));
         links
@@ -117,16 +117,16 @@ impl Overlay {
         };
         if env.policy.selects_by_score(env.cx, env.links, env.membership, now) {
             let delivering =
-                env.links.flooding().filter(able).filter(|link| env.policy.delivers(env.links, link.id));
+                env.links.overlay().filter(able).filter(|link| env.policy.delivers(env.links, link.id));
             let delivering: Vec<LinkId> = delivering.map(|link| link.id).collect();
             if !delivering.is_empty() {
                 return env.cx.rng.sample(delivering, 1).pop();
             }
         }
-        let far = env.links.flooding().filter(able).filter(|link| link.kind == LinkKind::Far);
+        let far = env.links.overlay().filter(able).filter(|link| link.kind == LinkKind::Far);
         let mut links: Vec<LinkId> = far.map(|link| link.id).collect();
         if links.is_empty() {
-            links = env.links.flooding().filter(able).map(|link| link.id).collect();
+            links = env.links.overlay().filter(able).map(|link| link.id).collect();
         }
         env.cx.rng.sample(links, 1).pop()
     }

@@ -100,7 +100,7 @@ impl Overlay {
     }
 
     fn start_swap(&mut self, env: &mut Env<'_>, now: Time) {
-        let linked = env.links.iter().filter(|link| link.counts()).count();
+        let linked = env.links.iter().filter(|link| link.takes_slot()).count();
         let able = env.membership.is_large(env.cx)
             && !env.policy.selects_by_score(env.cx, env.links, env.membership, now)
             && self.neighborhood.trials.has_token(now, TRIALS_BURST, TRIALS_WINDOW)
@@ -139,7 +139,7 @@ impl Overlay {
     /// replaceable and its peer can spare it.
     fn slowest<'a>(&self, env: &'a Env<'_>, now: Time, except: Option<LinkId>) -> Option<&'a Link> {
         env.links
-            .flooding()
+            .overlay()
             .filter(|link| Some(link.id) != except && self.is_replaceable(env, link))
             .filter(|link| now.since(link.since) >= LINK_AGE_MIN && link.round_trips.count() >= PINGS)
             .filter(|link| link.balance.is_some_and(|balance| balance.spare > 0))
@@ -210,7 +210,7 @@ impl Overlay {
             self.schedule_swap(env.cx, now, SWAP_INTERVAL_FIRST);
         } else {
             env.cx.stats.swaps_failed += 1;
-            if env.links.flooding().count() > self.wanted(env) {
+            if env.links.overlay().count() > self.wanted(env) {
                 self.events.push_back(OverlayEvent::Disconnect(id));
             }
             self.schedule_swap(env.cx, now, SWAP_INTERVAL_FAILED_MAX);
@@ -223,7 +223,7 @@ impl Overlay {
     pub(crate) fn rotate(&mut self, env: &mut Env<'_>, now: Time) {
         let next = now + env.cx.rng.jitter(ROTATION);
         env.cx.timers.set(Timer::Rotate, next);
-        let full = env.links.flooding().count() >= self.neighbors_max_now(env.cx, env.membership);
+        let full = env.links.overlay().count() >= self.neighbors_max_now(env.cx, env.membership);
         if !env.membership.is_large(env.cx) || env.cx.is_closing() || env.cx.is_suspended() || full {
             return;
         }
@@ -240,13 +240,13 @@ impl Overlay {
     fn finish_rotation(&mut self, env: &mut Env<'_>, now: Time, new: LinkId) {
         env.cx.stats.rotations += 1;
         if self.own_far_links(env.links) <= self.own_far_min(env.cx)
-            || env.links.flooding().count() <= self.wanted(env)
+            || env.links.overlay().count() <= self.wanted(env)
         {
             return;
         }
         let old = env
             .links
-            .flooding()
+            .overlay()
             .filter(|link| link.id != new && link.kind == LinkKind::Far && link.opened_by_us())
             .filter(|link| now.since(link.since) >= LINK_AGE_MIN)
             .filter(|link| {

@@ -1,5 +1,7 @@
 //! Tests of crashes, partitions and full disks.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use mqtt_proto::QoS::{Level0, Level1, Level2};
 use mqtt_proto::v5::{self, Packet, Publish};
 use peerchannel::security::{Invitee, MemberRole, create_sealed_mesh};
@@ -38,6 +40,26 @@ async fn lone_listener_keeps_sessions_queues_and_retained_messages_across_crashe
 }
 
 #[tokio::test(start_paused = true)]
+async fn queue_stays_in_order_when_the_listener_restarts_with_its_clock_set_back() {
+    let mut site = Site::new();
+    let mut listener = site.stored().await;
+    Client::subscriber(&listener, persistent("away"), "lamp", Level1).await.disconnect().await;
+    for (text, hours_back) in [("on", 1), ("off", 2), ("dim", 2)] {
+        Client::connect(&listener, clean("switch")).await.publish("lamp", text, Level1).await;
+        wait(2).await;
+        let disk = site.kill(listener).unwrap();
+        let booted = UNIX_EPOCH + Duration::from_secs(1_800_000_000 - 3600 * hours_back);
+        let began = tokio::time::Instant::now();
+        let join = site.join().wall_clock(move || booted + began.elapsed());
+        let mesh = join.store_with(StoreOptions::on_disk(disk.clone())).standalone().await.unwrap();
+        let broker = Broker::start(&mesh, BrokerOptions::default()).await.unwrap();
+        listener = Listener { broker, mesh, disk: Some(disk) };
+    }
+    Client::connect(&listener, clean("switch")).await.publish("lamp", "bright", Level1).await;
+    assert_eq!(Client::resume(&listener, "away").await.rest().await, ["on", "off", "dim", "bright"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn session_continues_at_another_listener_after_a_crash() {
     for disk in [|| None, || Some(SimulatedDisk::default())] {
         let mut site = Site::new();
@@ -70,7 +92,7 @@ async fn qos_2_is_exactly_once_whenever_the_listener_crashes() {
         // The subscriber delivers a message unless it holds its packet identifier (MQTT 5 section 4.3.3).
         let (mut held, mut delivered) = (Vec::new(), Vec::new());
         let mut read = async |client: &mut Client, ms| {
-            let deadline = tokio::time::Instant::now() + std::time::Duration::from_millis(ms);
+            let deadline = tokio::time::Instant::now() + Duration::from_millis(ms);
             while let Ok(Some(packet)) = tokio::time::timeout_at(deadline, client.next()).await {
                 if let Packet::Publish(publish) = packet {
                     delivered.extend((!held.contains(&publish.qos_pid.pid())).then(|| text(&publish)));
@@ -399,8 +421,7 @@ async fn records_of_a_failed_listener_are_deleted_once_they_are_obsolete() {
     let disk = site.kill(first).map(StoreOptions::on_disk).unwrap();
     // The clock gains two days while the listener runs.
     let began = tokio::time::Instant::now();
-    let clock =
-        move || std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_800_000_000) + began.elapsed() * 250;
+    let clock = move || UNIX_EPOCH + Duration::from_secs(1_800_000_000) + began.elapsed() * 250;
     let mesh = site.join().wall_clock(clock).store_with(disk).standalone().await.unwrap();
     let _broker = Broker::start(&mesh, BrokerOptions::default()).await.unwrap();
     wait(700).await;

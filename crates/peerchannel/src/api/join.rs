@@ -254,8 +254,8 @@ impl Join {
         self.mark_node_option("identity")
     }
 
-    /// Sets the folder for the node's persistent state; see [`NodeOptions::state_folder`]. Default: beside
-    /// the identity file.
+    /// Sets the folder for the node's persistent state; see [`NodeOptions::state_folder`] for its content and
+    /// default.
     pub fn state_folder(mut self, folder: impl Into<PathBuf>) -> Self {
         self.options = self.options.state_folder(folder);
         self.mark_node_option("state_folder")
@@ -469,6 +469,9 @@ impl Join {
     /// Sets whether other members may rely on this node to retain their messages. A short-lived program that
     /// also subscribes should choose [`Role::Transient`]. Default: [`Role::Auto`], which makes the node a
     /// custodian while it subscribes, answers requests or accepts streams.
+    ///
+    /// A transient node begins as a client of one member, which spares the others its join. Readers get its messages
+    /// after those of its earlier runs, which it records in the [state folder](Self::state_folder).
     ///
     /// # Examples
     /// ```

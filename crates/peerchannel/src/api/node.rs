@@ -6,12 +6,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use peerchannel_runtime::HAS_FILES;
 use peerchannel_security::{CertificateError, EpochSource, Identity, IdentityFile, Offer};
 use peerchannel_transport::{CongestionControl, DatagramSocket, Endpoint, EndpointConfig};
 use peerchannel_wire::{Features, MEMBER_RELAY_ALPN, NodeId, is_dialable};
 
 use crate::credentials::CertificateFiles;
 use crate::net::{LocalNode, NodeSetup, OwnListener, TlsFiles, WebSocketOptions};
+use crate::platform::runs::default_state_folder;
 use crate::platform::{WallClock, blocking};
 use crate::types::{CertificateFileError, StartError};
 
@@ -96,6 +98,11 @@ impl NodeOptions {
     /// Sets the folder in which a node with an [identity file](Self::identity) persists its state: its
     /// epochs, the addresses of members, and a lock. The folder is created if it is missing. Default: beside
     /// the identity file, or no persistent state if that folder is read-only.
+    ///
+    /// A join with [`Role::Transient`](crate::membership::Role::Transient) also records its last messages there, with or
+    /// without an identity file, so that readers get those of the next run after them. For that, the default is
+    /// `peerchannel` in the user's state folder, such as `~/.local/state`, unless the node has a custom
+    /// [socket](Self::socket).
     pub fn state_folder(mut self, folder: impl Into<PathBuf>) -> Self {
         self.state_folder = Some(folder.into());
         self
@@ -173,6 +180,9 @@ impl NodeOptions {
         if let Some(address) = self.advertise.iter().find(|address| !is_dialable(address)) {
             return Err(StartError::Advertise(*address));
         }
+        // A custom socket may be on a network of its own, to which this machine's other runs mean nothing.
+        let default_folder = if HAS_FILES && self.socket.is_none() { default_state_folder() } else { None };
+        let state_folder = self.state_folder.clone().or(default_folder);
         let (identity, epochs) = match self.identity {
             IdentityChoice::Ephemeral => (Identity::generate(), EpochSource::ephemeral()),
             IdentityChoice::Key(identity) => (*identity, EpochSource::ephemeral()),
@@ -215,7 +225,8 @@ impl NodeOptions {
         };
         let advertise = self.advertise;
         let clock = self.clock;
-        let setup = NodeSetup { identity, endpoint, owns_port, offer, advertise, clock, websocket };
+        let setup =
+            NodeSetup { identity, endpoint, owns_port, offer, advertise, clock, websocket, state_folder };
         let local = LocalNode::start(setup, epochs);
         #[cfg(feature = "port-mapping")]
         if self.maps_port {

@@ -30,8 +30,8 @@ use std::time::Duration;
 
 use peerchannel_mesh::{Node, Time};
 use peerchannel_runtime::time::{Instant, sleep};
-use peerchannel_store::{Store, StoreError};
-use peerchannel_wire::{MeshId, Revocation};
+use peerchannel_store::{Log as _, Store, StoreError};
+use peerchannel_wire::{Channels, MeshId, Position, ReplayQuery, Revocation};
 
 use self::committer::Committer;
 use self::demands::Demands;
@@ -85,6 +85,30 @@ impl LocalStore {
         let demands = Arc::new(Demands::default());
         let writer = Arc::new(Writer::new(store, demands.clone()));
         Ok((Self { writer, demands, monitor: Arc::default() }, revocations))
+    }
+
+    /// Returns the last message of each stored stream that is dated after `now_ms`, oldest first. Such streams exist if
+    /// the clock was set back, and their dates would put them after the messages of this run.
+    pub(crate) async fn tails_after(&self, now_ms: u64) -> Result<Vec<Position>, StoreError> {
+        let list = move |store: &Store| {
+            let query = ReplayQuery::new(Channels::All);
+            let mut later = Vec::new();
+            let mut after = None;
+            loop {
+                let page = store.streams(&query, after.as_ref())?;
+                later.extend(page.items.into_iter().filter(|listed| listed.last_ms > now_ms));
+                after = page.next;
+                if after.is_none() {
+                    return Ok(later);
+                }
+            }
+        };
+        let mut later = self.writer.read(list).await?;
+        later.sort_by_key(|listed| listed.last_ms);
+        Ok(later
+            .into_iter()
+            .map(|listed| Position { contiguous: listed.end(), stream: listed.stream })
+            .collect())
     }
 
     /// Returns the background tasks, which the driver aborts when the node leaves the mesh.

@@ -139,6 +139,8 @@ impl Receipts {
         wanted: usize,
         within: Duration,
     ) -> Result<(), StoredError> {
+        // The archives are in the member table.
+        host.request_members();
         let mut stored = 0;
         let waiting = self.wait(host, accepted, wanted, &mut stored);
         if let Ok(result) = timeout(within, waiting).await {

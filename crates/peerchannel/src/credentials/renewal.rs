@@ -49,7 +49,8 @@ pub(crate) async fn renew(
     let mut urgent_within = lifetime / 4;
     let mut is_saved = true;
     source.set_overdue(is_due(&source.credential()));
-    while host.settled().await.is_ok() {
+    // Only a renewal needs the member table, which a short-lived node fetches on demand.
+    while !is_due(&source.credential()) || host.settled().await.is_ok() {
         let credential = source.credential();
         let now = unix_time();
         let is_urgent = credential.expires().saturating_sub(now) < urgent_within;

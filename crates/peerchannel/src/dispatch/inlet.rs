@@ -147,16 +147,18 @@ impl Inlet {
         if self.queue.is_draining() {
             return;
         }
-        let position = &predecessor.position;
-        // Both times are by the publisher's clock.
-        let run_age = published_ms.checked_sub(position.stream.epoch.get()).map(Duration::from_millis);
-        let is_newer = run_age.is_some_and(|age| age <= self.age());
-        self.with_gate(|gate| {
-            let is_missed = (is_newer || gate.has_position(&position.stream)) && !gate.is_deferred(position);
-            if gate.parks() || (predecessor.is_archived && is_missed) {
-                gate.order_after(stream, position);
-            }
-        });
+        for position in predecessor.positions() {
+            // Both times are by the publisher's clock.
+            let run_age = published_ms.checked_sub(position.stream.epoch.get()).map(Duration::from_millis);
+            let is_newer = run_age.is_some_and(|age| age <= self.age());
+            self.with_gate(|gate| {
+                let is_missed =
+                    (is_newer || gate.has_position(&position.stream)) && !gate.is_deferred(position);
+                if gate.parks() || (predecessor.is_archived && is_missed) {
+                    gate.order_after(stream, position);
+                }
+            });
+        }
     }
 
     /// See [`Gate::release`].

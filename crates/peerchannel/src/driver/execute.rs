@@ -56,6 +56,9 @@ impl Driver {
             }
             Command::SetMaxDelay { channel, delay, reply } => {
                 cx.core.with(|core, _| core.set_max_delay(&channel, delay));
+                if let Some(runs) = self.runs.as_ref().filter(|_| delay.is_some()) {
+                    runs.note_live_feed(channel);
+                }
                 let _ = reply.send(());
             }
             Command::TakeCustody(channel) => cx.core.with(|core, _| core.add_custody_channel(channel)),
@@ -143,6 +146,11 @@ impl Driver {
         // The anchors are stored one last time while this node still has neighbors.
         if let Some(mut anchors) = self.anchors.take() {
             anchors.store(&self.cx, &mut self.tasks);
+        }
+        if let Some(runs) = &self.runs
+            && self.discovery.uses_lan()
+        {
+            self.cx.core.with(|core, _| runs.note_member(core));
         }
         self.discovery.unregister();
         self.cx.core.with(|core, now| match timeout {

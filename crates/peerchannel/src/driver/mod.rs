@@ -52,6 +52,7 @@ mod queues;
 mod reachability;
 mod rejoin;
 mod replies;
+mod runs;
 mod signals;
 mod start;
 mod store_report;
@@ -61,6 +62,7 @@ mod unanswered;
 mod view;
 
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_mesh::{Input, LinkId};
@@ -85,6 +87,7 @@ use self::notifier::Notifier;
 use self::publish::Publishing;
 use self::queues::Queues;
 use self::replies::PendingReplies;
+use self::runs::RunRecord;
 use self::signals::{Signal, Signals};
 use self::subscriptions::Subscriptions;
 use self::tasks::{Done, Tasks};
@@ -126,6 +129,8 @@ struct Driver {
     discovery: Discovery,
     /// The state for persisting anchors. `None` if the identity has no file, or once a leave has started.
     anchors: Option<Anchors>,
+    /// `None` unless the node is short-lived and has a state folder.
+    runs: Option<Arc<RunRecord>>,
     credentials: Credentials,
     recording: Recording,
     awaited: AwaitedMember,
@@ -450,6 +455,9 @@ impl Driver {
     async fn shut_down(mut self, writer: Option<JoinHandle<()>>) {
         if let Some(anchors) = &mut self.anchors {
             anchors.flush(&self.cx).await;
+        }
+        if let Some(runs) = self.runs.take() {
+            runs.save().await;
         }
         if let Some(certificates) = self.credentials.certificates_mut() {
             certificates.warn_before_leaving(&self.cx.env());

@@ -1,7 +1,7 @@
 //! The driver's exchange with the core: feeding it inputs, and dispatching its outputs and events.
 
 use peerchannel_mesh::{Attributed, Batched, Candidate, DialId, Event, Input, Node, Output};
-use peerchannel_wire::Attributes;
+use peerchannel_wire::{Attributes, Position, StreamId};
 use tracing::field::display;
 
 use super::context::Context;
@@ -109,7 +109,15 @@ impl Driver {
                 notifier.emit(cx, event);
             }
             Event::HistoryIncomplete { token, reason } => histories.mark_incomplete(token, reason),
-            Event::Committed { channel, through } => cx.core.committed(&channel, through),
+            Event::Committed { channel, through } => {
+                if let Some(runs) = &self.runs {
+                    let epoch = cx.core.with(|core, _| core.epoch());
+                    let stream = StreamId { origin: cx.info.node(), epoch, channel: channel.clone() };
+                    runs.note_committed(Position { stream, contiguous: through });
+                }
+                cx.core.committed(&channel, through);
+            }
+            event if self.runs.as_ref().is_some_and(|runs| runs.is_about_former_member(&event)) => {}
             Event::PublishReady => self.publishing.set_ready(),
             Event::DirectDone { token, result } => self.replies.direct_done(cx, token, result),
             Event::Reached { token, members, of } => self.replies.counted(token, Reached { members, of }),

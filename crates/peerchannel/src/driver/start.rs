@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use peerchannel_mesh::{Filter, Me, Role};
+use peerchannel_mesh::{Candidate, Filter, Me, Role};
+use peerchannel_runtime::HAS_FILES;
 use peerchannel_security::{
     Admission, AdmissionRule, CertificateFault, Certification, ExpulsionFault, Password, StretchError,
     StretchedPassword, mesh_id,
@@ -32,6 +33,7 @@ use super::publish::Publishing;
 use super::queues::Queues;
 use super::reachability::Reachability;
 use super::replies::PendingReplies;
+use super::runs::RunRecord;
 use super::subscriptions::Subscriptions;
 use super::tasks::Tasks;
 use crate::archive::LocalStore;
@@ -42,6 +44,7 @@ use crate::dispatch::{QueueLimits, Registry};
 use crate::host::{Host, Journal, Mailbox, MemberSource, MeshInfo, SharedCore, Trust};
 use crate::net::{Builtin, Listeners, LocalNode, MeshEntry, Relays, Reservation, diagnostics};
 use crate::outbox::Outbox;
+use crate::platform::runs::RunFile;
 use crate::platform::{Clock, KeyCache, addresses, blocking, unix_time, wall_ms};
 use crate::replay::Replays;
 use crate::sealing::{self, Keys};
@@ -78,6 +81,12 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
+    /// Returns whether the node is expected to leave soon, as a script's does. A browser tab is transient too, but stays.
+    fn is_short_lived(&self) -> bool {
+        let stays = self.config.mesh.intermittent || self.config.mesh.standalone;
+        self.role == Role::Transient && !stays && !self.dials_only && !self.has_secret_name
+    }
+
     pub(crate) const fn credential_kind(&self) -> CredentialKind {
         match (&self.password, &self.certificate) {
             (None, None) => CredentialKind::Open,
@@ -113,6 +122,7 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     let registry =
         Arc::new(registry.with_echo(plan.config.mesh.echo).with_selective(plan.config.mesh.selective));
     let listeners = Arc::new(Listeners::new(registry.clone()));
+    let is_short_lived = plan.is_short_lived();
     let mut key_cache = None;
     let (password, ticket) = match plan.password {
         Some(Secret::Password(password, keys)) => {
@@ -242,6 +252,13 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     let mut core = peerchannel_mesh::Node::new(plan.config.mesh.clone(), me, rand::random(), now)?;
     core.defer_verification(peerchannel_security::verify);
     core.set_role(now, plan.role);
+    if is_short_lived && state.websocket_url().is_none() {
+        core.join_as_client(now);
+    }
+    if keys.is_some() && !info.sealed().is_empty() {
+        // Keys come from the members that may read the channel.
+        core.request_members(now);
+    }
     if let Some(url) = state.websocket_url() {
         core.set_websocket_url(now, url);
     }
@@ -285,6 +302,18 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     } else {
         None
     };
+    let runs = match state.state_folder() {
+        Some(folder) if HAS_FILES && is_short_lived => {
+            Some(RunRecord::open(RunFile::new(folder, &mesh)).await.map_err(StartError::from)?)
+        }
+        _ => None,
+    };
+    let earlier = runs.as_ref().map(|runs| runs.earlier().clone()).unwrap_or_default();
+    // Any other resolver decides which nodes belong to the mesh.
+    let former_member = if discovery.uses_lan() { earlier.member } else { None };
+    if let Some(address) = former_member {
+        core.add_resolved(now, vec![Candidate { node: None, addresses: vec![address] }]);
+    }
     let notifier = Notifier::default();
     core.resolve_in_parts(discovery.answers_in_parts());
     core.allow_referrals(discovery.can_share_referrals());
@@ -318,6 +347,11 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     let reachability = Reachability::start((&state, &entry), rendezvous, suggested, &span);
     let journal = outbox.clone().map(|outbox| outbox as Arc<dyn Journal>);
     let core = Arc::new(SharedCore::new(core, clock, journal, &plan.config.mesh));
+    core.follow(earlier.tails);
+    // A standalone node bypasses its outbox, which would name its earlier runs.
+    if let Some(store) = store.as_ref().filter(|_| plan.config.mesh.standalone) {
+        core.follow(store.tails_after(state.clock().now_ms()).await?);
+    }
     let mailbox = Mailbox::new(commands.downgrade(), Command::Host);
     let host =
         Host::new(info.clone(), &core, mailbox, registry.clone(), notifier.watches(), plan.config.mesh)
@@ -327,8 +361,11 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     let parts = Arc::new(Parts::new(host.clone(), store, outbox, keys));
     // The built-in listeners must exist before the first peer is admitted.
     let background = parts.tasks(&listeners);
+    if former_member.is_some() {
+        discovery.await_former_member(&host);
+    }
     if !plan.dials_only {
-        discovery.register(state.id(), &addresses, plan.role, &span);
+        discovery.register(&host, &addresses, plan.role, &span);
         reservation.open(entry.clone());
     }
     let handle = DriverHandle::new(commands, listeners.clone(), parts.clone());
@@ -359,6 +396,7 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
         network: Network::new(addresses, reachability),
         discovery,
         anchors,
+        runs: runs.clone(),
         credentials: Credentials::new(certificates),
         shutdown: Shutdown::new(leave_timeout, plan.private),
     };
@@ -390,6 +428,9 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
             driver.tasks.spawn_background(task);
         }
         driver.tasks.spawn_background(diagnostics);
+        if let Some(runs) = runs {
+            driver.tasks.spawn_background(runs.keep_saved());
+        }
         // A custodian is in no hurry, and picks its neighbors from all answers.
         if plan.role != Role::Custodian {
             driver.await_early_answers(1);

@@ -1,7 +1,7 @@
 //! The subscription state that the driver reports to the core: the subscribed channels, the resulting role of
 //! this node, and the position of the slowest reader.
 
-use peerchannel_mesh::Role;
+use peerchannel_mesh::{Node, Role};
 
 use super::catch_up::Consumers;
 use super::context::Context;
@@ -32,6 +32,12 @@ impl Subscriptions {
         let subscribes =
             self.role == Role::Auto && (cx.listeners.any_open() || cx.registry.has_subscribers());
         cx.core.with(|core, now| core.set_role(now, if subscribes { Role::Custodian } else { self.role }));
+        if cx.listeners.any_open() {
+            cx.core.with(Node::end_client);
+        } else if cx.registry.has_subscribers() {
+            // Publishers count their readers in the member table.
+            cx.core.with(Node::request_members);
+        }
     }
 
     /// Refills lagging lossless subscriptions from retention, and reports their positions to the core.

@@ -31,7 +31,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use peerchannel_catchup::Cut;
 use peerchannel_mesh::Config;
-use peerchannel_runtime::time::{Instant, sleep, timeout_at};
+use peerchannel_runtime::time::{Instant, sleep, timeout, timeout_at};
 use peerchannel_store::Store;
 use peerchannel_wire::{ChannelName, Channels, NodeId, Rights, Tier, Watermark};
 use tokio::sync::watch;
@@ -130,7 +130,20 @@ impl Host {
     }
 
     pub(crate) async fn list_members(&self) -> Result<Vec<MemberInfo>, Left> {
+        self.fetch_members().await;
         self.mailbox.ask(Request::Members).await
+    }
+
+    /// Makes a short-lived node fetch the member table, which it does only on demand. Returns whether it had not yet.
+    pub(crate) fn request_members(&self) -> bool {
+        self.core.upgrade().is_some_and(|core| core.request_members())
+    }
+
+    /// Waits briefly for the member table if it was never requested, since any other node would have it by now.
+    pub(crate) async fn fetch_members(&self) {
+        if self.request_members() && self.is_online() {
+            let _ = timeout(STARTING_MAX, self.watches.wait_for(|readiness| readiness.members_known)).await;
+        }
     }
 
     /// Waits until this node can look for history: it has [settled](Self::settled), or is standalone and offline.
@@ -147,6 +160,7 @@ impl Host {
     pub(crate) async fn settled(&self) -> Result<(), Left> {
         // A neighbor of release 0.1.0 may never complete the table of members.
         const POLLS_FOR_MEMBERS: u32 = 200;
+        self.request_members();
         for polls in 0.. {
             let members_known = self.knows_members() || polls >= POLLS_FOR_MEMBERS;
             if members_known && self.core.upgrade().ok_or(Left)?.with(|core, _| core.knows_baseline()) {

@@ -72,7 +72,7 @@ fn age_rank(record: &MemberRecord) -> (Epoch, NodeId) {
 }
 
 fn is_full(record: &MemberRecord) -> bool {
-    !record.is_selective() && !record.is_intermittent()
+    !record.is_selective() && !record.is_intermittent() && record.client().is_none()
 }
 
 /// Returns whether a member receives every channel, and may also read it from another member.

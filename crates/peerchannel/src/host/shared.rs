@@ -10,8 +10,8 @@ use std::sync::Arc;
 use peerchannel_mesh::{Config, Input, Node, Priority, PublishError as Rejection, Published, Time, Unsent};
 use peerchannel_store::{OutboxEntry, OutboxMessage};
 use peerchannel_wire::{
-    ChannelName, Epoch, LoggedBatch, MemberCertificate, MemberName, NodeId, Predecessor, Rights, Sequence,
-    StreamId,
+    ChannelName, Epoch, LoggedBatch, MemberCertificate, MemberName, NodeId, Position, Predecessor, Rights,
+    Sequence, StreamId,
 };
 use tokio::sync::{Notify, watch};
 
@@ -69,6 +69,8 @@ struct State {
     outbox: Option<Arc<dyn Journal>>,
     // Whether new messages bypass the outbox, which then only sends what earlier runs left.
     is_standalone: bool,
+    // The last messages of earlier runs on this machine, newest first. This run's first one in a channel takes them.
+    tails: BTreeMap<ChannelName, Vec<Position>>,
     offers: Offers,
     // This node's rights, if they have changed since the join. Handles check them before they wait.
     changed_rights: Option<Rights>,
@@ -99,10 +101,29 @@ impl SharedCore {
             channels: BTreeMap::new(),
             outbox,
             is_standalone: config.standalone,
+            tails: BTreeMap::new(),
             offers: Offers::default(),
             changed_rights: None,
         };
         Self { state: CheckedMutex::new(state), clock, published: Notify::new() }
+    }
+
+    /// Makes this run's first message in each channel follow `tails`, the last ones of earlier runs, oldest first.
+    pub(crate) fn follow(&self, tails: Vec<Position>) {
+        let mut state = self.lock();
+        for tail in tails.into_iter().rev() {
+            state.tails.entry(tail.stream.channel.clone()).or_default().push(tail);
+        }
+    }
+
+    /// See [`Node::request_members`].
+    pub(super) fn request_members(&self) -> bool {
+        let state = &mut *self.lock();
+        let is_new = state.core.request_members(state.now);
+        if is_new {
+            self.published.notify_one();
+        }
+        is_new
     }
 
     pub(crate) const fn clock(&self) -> &Clock {
@@ -343,9 +364,9 @@ impl State {
         }
         let published = self.core.enqueue_message(self.now, channel, message)?;
         if published.sequence.get() == 1
-            && let Some(tail) = self.outbox.as_ref().and_then(|outbox| outbox.take_tail(channel))
+            && let Some(predecessor) = self.take_predecessor(channel)
         {
-            self.core.set_predecessor(tail);
+            self.core.set_predecessor(predecessor);
         }
         let own = match self.channels.get(channel) {
             Some(own) => own,
@@ -356,6 +377,17 @@ impl State {
             commitment: Some(own.receiver.clone()),
             ..Accepted::untracked(published)
         })
+    }
+
+    /// Returns the last messages that earlier runs published in a channel, with this outbox or on this machine.
+    fn take_predecessor(&mut self, channel: &ChannelName) -> Option<Predecessor> {
+        let mut tails = self.tails.remove(channel).unwrap_or_default().into_iter();
+        let of_outbox = self.outbox.as_ref().and_then(|outbox| outbox.take_tail(channel));
+        let mut predecessor = of_outbox.or_else(|| tails.next().map(Predecessor::new))?;
+        for tail in tails {
+            predecessor.add(tail);
+        }
+        Some(predecessor)
     }
 
     fn is_forbidden(&self, channel: &ChannelName) -> bool {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -35,6 +36,7 @@ pub(crate) struct NodeSetup {
     pub(crate) advertise: Vec<SocketAddr>,
     pub(crate) clock: WallClock,
     pub(crate) websocket: Option<OwnListener>,
+    pub(crate) state_folder: Option<PathBuf>,
 }
 
 /// The state shared by a node's tasks and drivers.
@@ -48,6 +50,7 @@ pub(crate) struct NodeState {
     pub(super) owns_port: bool,
     pub(super) advertise: Vec<SocketAddr>,
     pub(super) clock: WallClock,
+    state_folder: Option<PathBuf>,
     meshes: Mutex<BTreeMap<MeshId, Arc<MeshEntry>>>,
     // The meshes that are joined or being joined, to prevent a second join.
     reserved: Mutex<BTreeSet<MeshId>>,
@@ -118,7 +121,8 @@ impl MeshEntry {
 
 impl NodeState {
     pub(super) fn new(setup: NodeSetup) -> Self {
-        let NodeSetup { identity, endpoint, owns_port, offer, advertise, clock, websocket } = setup;
+        let NodeSetup { identity, endpoint, owns_port, offer, advertise, clock, websocket, state_folder } =
+            setup;
         let has_network = owns_port && network::matters(endpoint.local_address());
         Self {
             nat: has_network.then(|| Nat::new(&endpoint, &advertise)),
@@ -131,6 +135,7 @@ impl NodeState {
             owns_port,
             advertise,
             clock,
+            state_folder,
             meshes: Mutex::default(),
             reserved: Mutex::default(),
             gate: Mutex::new(Gate::new()),
@@ -217,6 +222,11 @@ impl NodeState {
 
     pub(crate) const fn local_address(&self) -> SocketAddr {
         self.local_address
+    }
+
+    /// Returns the folder in which short-lived joins record their runs.
+    pub(crate) fn state_folder(&self) -> Option<&Path> {
+        self.state_folder.as_deref()
     }
 
     pub(crate) const fn owns_port(&self) -> bool {

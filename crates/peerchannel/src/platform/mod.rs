@@ -1,7 +1,7 @@
 //! The host machine: clocks, network interfaces and small files.
 //!
 //! This layer owns the interface watcher, the detection of pauses and sleep, the user's cache, and the
-//! anchor and contact file formats. It only reports what it observes; the driver decides how a mesh reacts.
+//! anchor, run and contact file formats. It only reports what it observes; the driver decides how a mesh reacts.
 //! File access blocks, so async code runs it through [`blocking()`].
 
 pub(crate) mod addresses;
@@ -14,6 +14,7 @@ mod contacts;
 mod host;
 pub(crate) mod network;
 mod pause;
+pub(crate) mod runs;
 mod sleep;
 
 pub use self::cache::Cache;

@@ -36,6 +36,8 @@ pub(crate) struct Site {
     /// Each machine that can reach only one other, with that gateway.
     gateways: BTreeMap<&'static str, &'static str>,
     unplugged: Vec<&'static str>,
+    /// The state folder of the script's runs.
+    script_home: tempfile::TempDir,
 }
 
 impl Site {
@@ -48,6 +50,7 @@ impl Site {
             credentials: None,
             gateways: BTreeMap::new(),
             unplugged: Vec::new(),
+            script_home: tempfile::tempdir().unwrap(),
         };
         if access == Access::MemberFiles {
             let owner = site.prepare("owner").member(create_mesh("m", "owner").unwrap()).await.unwrap();
@@ -138,7 +141,8 @@ impl Site {
 
     /// Publishes a message from a process of its own, as a script does. It sets a value if `key` is given.
     pub(crate) async fn publish_once(&mut self, channel: &str, key: Option<&str>, text: &str) {
-        let mesh = self.join("script").role(peerchannel::Role::Transient).await.unwrap();
+        let join = self.join("script").role(peerchannel::Role::Transient);
+        let mesh = join.state_folder(self.script_home.path()).await.unwrap();
         within(mesh.wait_online()).await.unwrap();
         let channel = mesh.channel(channel);
         let published = match key {

@@ -29,6 +29,10 @@ const ANSWERS_WITHIN: Duration = Duration::from_millis(250);
 /// Answers are multicast, so queries need not grow with the number of nodes (RFC 6762 section 7.3).
 const QUERY_SHARED_FOR: Duration = Duration::from_secs(10);
 
+/// Upper limit of that time, which is a second for each cached instance on a large network. Every machine then receives
+/// about one answer a second. The limit is below the lifetime of a cached instance.
+const QUERY_SHARED_FOR_MAX: Duration = Duration::from_secs(100);
+
 /// Number of queries after the first lookup or on a new link. The second one covers packet loss.
 const INITIAL_QUERIES: u8 = 2;
 
@@ -197,7 +201,9 @@ impl Browser {
     }
 
     fn needs_query(&self, now: Instant, link: LinkId) -> bool {
-        let is_current = self.observed.get(&link).is_some_and(|at| now < *at + QUERY_SHARED_FOR);
+        let shared_for =
+            Duration::from_secs(self.cache.len() as u64).clamp(QUERY_SHARED_FOR, QUERY_SHARED_FOR_MAX);
+        let is_current = self.observed.get(&link).is_some_and(|at| now < *at + shared_for);
         !is_current || self.is_due_everywhere || self.initial_queries_left > 0
     }
 

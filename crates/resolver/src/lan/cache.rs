@@ -88,6 +88,10 @@ impl Cache {
         evicted
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
     /// Removes an instance that its node has withdrawn.
     pub(super) fn remove(&mut self, name: &InstanceName) {
         self.entries.remove(name);

@@ -936,6 +936,12 @@ pub struct MemberFacts {
     /// The node receives only the channels that it names in `Select`.
     #[prost(bool, tag = "15")]
     pub selective: bool,
+    /// The node is short-lived so far, and its links take no neighbor slots.
+    #[prost(bool, tag = "16")]
+    pub client: bool,
+    /// The node is a client that only publishes. This record travels with its messages, instead of by gossip.
+    #[prost(bool, tag = "17")]
+    pub unlisted: bool,
 }
 /// Identifies an archive's store and the channels that it stores.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1651,7 +1657,7 @@ impl ExpulsionsKind {
 pub struct Extension {
     #[prost(
         oneof = "extension::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25"
+        tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26"
     )]
     pub kind: ::core::option::Option<extension::Kind>,
 }
@@ -1718,6 +1724,10 @@ pub mod extension {
         AlsoCalled(super::AlsoCalled),
         #[prost(message, tag = "25")]
         Progress(super::Progress),
+        /// Feature *clients* (features bit 16). Asks about a stream that a batch names as its predecessor. The answer is
+        /// a `Timelines`, with position 0 if the receiver has nothing of the stream.
+        #[prost(message, tag = "26")]
+        PredecessorRequest(super::Stream),
     }
 }
 /// Offers swarmed batches, which the receiver may pull. For their origin, it acknowledges them.
@@ -1994,7 +2004,7 @@ pub struct BatchHeader {
     pub max_delay_ms: u32,
 }
 /// The last message that an earlier run sent in a channel. Release 0.3.0 reads it as a `Position`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Predecessor {
     #[prost(message, optional, tag = "1")]
     pub stream: ::core::option::Option<Stream>,
@@ -2003,6 +2013,19 @@ pub struct Predecessor {
     /// The outbox has seen or requires an archive of the channel.
     #[prost(bool, tag = "3")]
     pub archived: bool,
+    /// The last messages of runs that overlapped with that one, in the same channel. Only the first 15 count.
+    #[prost(message, repeated, tag = "4")]
+    pub overlapping: ::prost::alloc::vec::Vec<RunEnd>,
+}
+/// The last message of a run, in a channel that the context gives.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RunEnd {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub origin: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    #[prost(uint64, tag = "3")]
+    pub contiguous: u64,
 }
 /// The ids and headers of a batch's messages.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -4,12 +4,13 @@
 use std::collections::BTreeSet;
 
 use peerchannel_wire::limits::EXTENSION_STREAMS_MAX;
-use peerchannel_wire::{Extension, StreamId};
+use peerchannel_wire::{Epoch, Extension, StreamId};
 
 /// The streams whose timelines (positions and message ages) this node has yet to send to one neighbor.
 #[derive(Debug, Default)]
 pub(crate) struct TimelineQueue {
-    streams: BTreeSet<StreamId>,
+    /// Oldest run first, which is the order in which the neighbor delivers ended streams.
+    streams: BTreeSet<(Epoch, StreamId)>,
     ends_baseline: bool,
     /// The answer to the neighbor's selection, which must follow the queued timelines.
     answer: Option<Extension>,
@@ -22,7 +23,7 @@ impl TimelineQueue {
     pub(super) fn extend(&mut self, streams: Vec<StreamId>, limit: usize) {
         for stream in streams {
             if self.streams.len() < limit {
-                self.streams.insert(stream);
+                self.streams.insert((stream.epoch, stream));
             }
         }
     }
@@ -49,7 +50,8 @@ impl TimelineQueue {
     /// Removes and returns the streams whose timelines go into the next frame. Also returns whether that
     /// frame is the last one of the neighbor's baseline.
     pub(super) fn next_frame(&mut self) -> (Vec<StreamId>, bool) {
-        let streams = std::iter::from_fn(|| self.streams.pop_first()).take(EXTENSION_STREAMS_MAX).collect();
+        let oldest = std::iter::from_fn(|| self.streams.pop_first()).take(EXTENSION_STREAMS_MAX);
+        let streams = oldest.map(|(_, stream)| stream).collect();
         if !self.streams.is_empty() {
             return (streams, false);
         }

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use peerchannel_wire::{
-    ChunkPull, ChunksLater, DigestRange, Position, Sequence, StreamId, StreamRange, StreamTimeline, Tree,
-    TreeProbe,
+    ChunkPull, ChunksLater, DigestRange, Extension, Position, Sequence, StreamId, StreamRange,
+    StreamTimeline, Tree, TreeProbe,
 };
 
 use super::{Broadcast, recovery_parts};
 use crate::broadcast::baseline::TimelineOutcome;
 use crate::broadcast::env::{BroadcastEvent, Env};
+use crate::broadcast::order::is_behind;
 use crate::broadcast::repair::Advertised;
 use crate::broadcast::tree::Grafted;
 use crate::context::Context;
@@ -137,7 +138,7 @@ impl Broadcast {
             match self.baseline.apply_timeline(env, &mut self.streams, now, from, timeline) {
                 TimelineOutcome::Ignored => continue,
                 TimelineOutcome::Recorded => {}
-                TimelineOutcome::Skipped => self.advance(env, now, stream),
+                TimelineOutcome::Skipped => _ = self.deliver_next(env, now, stream),
             }
             self.recovery.note_source(
                 env,
@@ -148,9 +149,46 @@ impl Broadcast {
                 Advertised::complete(Sequence::ZERO.next(), *contiguous),
             );
         }
+        for StreamTimeline { position, .. } in timelines {
+            self.order.note_timeline(&self.streams, from, &position.stream);
+            self.advance_followers(env, now, &position.stream);
+        }
         if ends_baseline {
             let event = self.baseline.on_baseline_end(env, &self.streams, now, from);
             self.events.extend(event);
+        }
+    }
+
+    /// Handles a neighbor's request about a stream's predecessor.
+    pub(crate) fn on_predecessor_request(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        from: LinkId,
+        stream: StreamId,
+    ) {
+        if self.order.defer_request(env.links, from, &stream) {
+            self.advance_followers(env, now, &stream);
+        } else {
+            self.answer_about_predecessor(env, now, from, stream);
+        }
+    }
+
+    /// Tells a neighbor what this node has of a stream. If it is still fetching that stream, the messages will be the
+    /// answer.
+    pub(super) fn answer_about_predecessor(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        to: LinkId,
+        stream: StreamId,
+    ) {
+        if self.streams.timeline_of(env.cx, &stream).is_some() {
+            self.send_timelines(env, now, to, [stream]);
+        } else if !is_behind(&self.streams, &stream) {
+            let position = Position { stream, contiguous: Sequence::ZERO };
+            let streams = vec![StreamTimeline { position, checkpoints: Vec::new() }];
+            env.links.send_extension(env.cx, to, &Extension::Timelines { streams, ends_baseline: false });
         }
     }
 

@@ -13,9 +13,9 @@ use super::{Broadcast, recovery_parts};
 use crate::broadcast::baseline::{is_presumed_history, skip_if_history};
 use crate::broadcast::chunked::is_sent_in_chunks;
 use crate::broadcast::env::{BroadcastEvent, Env};
-use crate::broadcast::stream::{BatchArrival, Evidence, FollowError, Inserted, Loss};
+use crate::broadcast::stream::{BatchArrival, Evidence, FollowError, Inbound, Inserted, Loss};
 use crate::broadcast::swarm::Piece;
-use crate::context::Job;
+use crate::context::{Job, Timer};
 use crate::input::LinkId;
 use crate::membership::Certification;
 use crate::output::{GapReason, Output};
@@ -177,8 +177,11 @@ impl Broadcast {
         // An earlier epoch of this node is relayed, but not delivered back to it.
         let is_history = stream.origin == env.cx.me.node
             || skip_if_history(env, &mut self.streams, &stream, &batch, sources);
-        let baseline_known = self.baseline.is_known_in(&self.streams, &stream);
-        let arrival = BatchArrival { hops, sources, is_history, baseline_known };
+        if !is_history && !self.streams.get(&stream).is_some_and(Inbound::has_waited) {
+            self.order.note_batch(env, now, sources.first().copied(), &stream, &batch);
+        }
+        let is_deliverable = self.may_deliver(env, now, &stream);
+        let arrival = BatchArrival { hops, sources, is_history, is_deliverable };
         let Inserted { fresh, barred, in_order } = self.streams.insert_batch(env, &stream, &batch, arrival);
         if fresh > 0
             && let Some(inbound) = self.streams.get_mut(&stream)
@@ -243,17 +246,63 @@ impl Broadcast {
         env.cx.outputs.deliver(deliveries);
         self.acknowledge(now, &stream);
         self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &stream);
+        self.advance_followers(env, now, &stream);
     }
 
-    /// Delivers the messages that are next in order, acknowledges them, and checks for missing ones.
+    /// Delivers the messages that are next in order, in a stream and in the later runs that wait for it.
     pub(super) fn advance(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
-        if !self.baseline.is_known_in(&self.streams, stream) {
-            return;
+        if self.deliver_next(env, now, stream) {
+            self.advance_followers(env, now, stream);
+        }
+    }
+
+    /// Delivers the streams that have waited for `stream`, and then those that have waited for them.
+    pub(super) fn advance_followers(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
+        let mut followers = self.order.followers(stream);
+        while let Some(follower) = followers.pop() {
+            if self.order.is_waiting(&follower) && self.deliver_next(env, now, &follower) {
+                followers.extend(self.order.followers(&follower));
+            }
+        }
+    }
+
+    /// Delivers a stream's messages that are next in order, acknowledges them, and checks for missing ones. Returns
+    /// `false` if the stream must wait.
+    pub(super) fn deliver_next(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) -> bool {
+        if !self.may_deliver(env, now, stream) {
+            return false;
         }
         if self.streams.deliver_ready(env.cx, stream) {
             self.acknowledge(now, stream);
         }
         self.recovery.detect_loss(env, &mut recovery_parts!(self), now, stream);
+        true
+    }
+
+    /// Returns whether a stream waits neither for the baseline nor for an earlier run.
+    fn may_deliver(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) -> bool {
+        if !self.baseline.is_known_in(&self.streams, stream) {
+            return false;
+        }
+        if !self.order.is_waiting(stream) {
+            return true;
+        }
+        let awaited = self.order.awaited_by(stream);
+        let is_released = self.order.poll(env, &self.streams, now, stream);
+        for earlier in awaited {
+            for asker in self.order.take_askers(&earlier) {
+                self.answer_about_predecessor(env, now, asker, earlier.clone());
+            }
+        }
+        if is_released {
+            env.cx.timers.cancel(&Timer::Repair(stream.clone()));
+        }
+        match self.streams.get_mut(stream) {
+            Some(inbound) if is_released => inbound.end_wait(),
+            Some(inbound) => inbound.keep_waiting(now),
+            None => {}
+        }
+        is_released
     }
 
     /// Reports the messages of a live feed as gaps that have delayed later ones for too long.

@@ -17,6 +17,7 @@ use std::collections::VecDeque;
 use crate::broadcast::baseline::{Absence, JoinBaseline};
 use crate::broadcast::chunked::ChunkTransfers;
 use crate::broadcast::env::{BroadcastEvent, Env};
+use crate::broadcast::order::RunOrder;
 use crate::broadcast::repair::LossRecovery;
 use crate::broadcast::selection::{Backbone, Exchange, Selector};
 use crate::broadcast::stream::StreamTable;
@@ -30,6 +31,7 @@ use crate::context::{Context, Depth};
 pub(crate) struct Broadcast {
     uncertified: UncertifiedBatches,
     streams: StreamTable,
+    order: RunOrder,
     baseline: JoinBaseline,
     chunks: ChunkTransfers,
     tree: Plumtree,
@@ -63,6 +65,7 @@ impl Broadcast {
         Self {
             uncertified: UncertifiedBatches::default(),
             streams: StreamTable::new(&cx.config, cx.me.node),
+            order: RunOrder::default(),
             baseline: JoinBaseline::new(cx.started),
             chunks: ChunkTransfers::default(),
             tree: Plumtree::default(),

@@ -13,6 +13,9 @@ impl Broadcast {
     /// Handles a stream's repair timer by continuing to recover the stream's missing messages. Reports a gap
     /// if they cannot be recovered.
     pub(crate) fn on_repair_timeout(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
+        if self.order.is_waiting(stream) {
+            return self.advance(env, now, stream);
+        }
         self.skip_late(env, now, stream);
         if let Some(loss) = self.recovery.poll_repair(env, &mut recovery_parts!(self), now, stream) {
             self.give_up(env, now, stream, loss);
@@ -71,6 +74,7 @@ impl Broadcast {
         self.tree.expire_trees(now);
         self.downloads.expire(&self.streams, now);
         self.streams.expire(env, now);
+        self.order.expire(&self.streams);
         // Messages of expired streams are retained as history while there is capacity.
         env.store.trim(env.cx.config.streams_max);
     }

@@ -154,6 +154,7 @@ impl LossRecovery {
                 .collect();
             let last = batch.last();
             let flood = Flood { stream: stream.clone(), hops, route, batch };
+            env.membership.introduce(env.cx, to, &flood);
             env.cx.push_output(Output::Data { link: to, frame: DataFrame::Flood(flood) });
             for chunk in withheld.chunks(peerchannel_wire::limits::POSITIONS_MAX) {
                 env.cx.send_control(to, ControlFrame::NotFromMe(chunk.to_vec()));

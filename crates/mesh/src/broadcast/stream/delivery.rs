@@ -24,8 +24,8 @@ pub(crate) struct BatchArrival<'a> {
     pub(crate) sources: &'a [LinkId],
     /// Whether the batch predates this node's join, so that it is relayed but not delivered.
     pub(crate) is_history: bool,
-    /// Whether the baseline is known. Until then, every message is held back.
-    pub(crate) baseline_known: bool,
+    /// Whether the stream may be delivered. Until then, every message is held back.
+    pub(crate) is_deliverable: bool,
 }
 
 /// The result of inserting a batch.
@@ -50,12 +50,12 @@ impl StreamTable {
         batch: &Arc<Batch>,
         arrival: BatchArrival<'_>,
     ) -> Inserted {
-        let BatchArrival { hops, sources, is_history, baseline_known } = arrival;
+        let BatchArrival { hops, sources, is_history, is_deliverable } = arrival;
         self.fingerprint = None;
         let (mut fresh, mut barred) = (0, Vec::new());
         let asked = self.get(stream).and_then(|i| i.repair()).and_then(|r| r.asked());
         let repairing = asked.is_some_and(|asked| sources.contains(&asked));
-        if baseline_known
+        if is_deliverable
             && !is_history
             && env.policy.passes_all(stream)
             && self.table.get_mut(stream).is_some_and(|inbound| inbound.accept_in_order(batch))
@@ -72,7 +72,7 @@ impl StreamTable {
             let Body::Payload(payload) = body else { continue };
             let room = env.cx.config.hold_back_bytes.saturating_sub(self.held_bytes);
             let Some(inbound) = self.table.get_mut(stream) else { break };
-            let next = baseline_known && turn == Some(sequence);
+            let next = is_deliverable && turn == Some(sequence);
             if next {
                 turn = Some(sequence.next());
             }

@@ -103,6 +103,8 @@ pub(crate) struct Inbound {
     /// Whether the publisher is known to have ended the stream's epoch itself, by leaving or rejoining. The
     /// flag remains after the publisher's member record has expired.
     pub(super) over: bool,
+    /// Whether the stream's wait for earlier runs is over, so that another copy of its first batch begins none.
+    has_waited: bool,
     /// The route of the last message.
     pub(super) route: Route,
     /// The highest position that neighbors advertised for this stream before any of its messages had arrived,
@@ -147,6 +149,7 @@ impl Inbound {
             flow: Flow::default(),
             seen: Sequence::ZERO,
             over: false,
+            has_waited: false,
             route: Route::AllLinks,
             hearsay: Sequence::ZERO,
             unused_batches: 0,
@@ -157,6 +160,21 @@ impl Inbound {
             unfetched: Sequence::ZERO,
             consumed: None,
         }
+    }
+
+    /// Keeps a stream that waits for earlier runs from expiring.
+    pub(crate) const fn keep_waiting(&mut self, now: Time) {
+        self.progress = now;
+    }
+
+    /// Ends the wait for earlier runs. Nothing was pulled meanwhile, so the repair starts anew.
+    pub(crate) fn end_wait(&mut self) {
+        self.has_waited = true;
+        self.end_repair();
+    }
+
+    pub(crate) const fn has_waited(&self) -> bool {
+        self.has_waited
     }
 
     /// Adds a timeline checkpoint, which records that the messages received so far existed at `now`.

@@ -15,7 +15,7 @@ use std::time::Duration;
 use peerchannel_wire::{ChannelName, Epoch, NodeId, Sequence, StreamId};
 
 use super::dormant::{Cause, Dormant, DormantStreams};
-use super::floor::Floor;
+use super::floor::Floors;
 use super::inbound::Inbound;
 use super::local::LocalStreams;
 use super::positions::CachedFingerprint;
@@ -76,11 +76,7 @@ pub(crate) struct StreamTable {
     pub(super) reports: RecentReports,
     /// For each origin, the *retired* epochs: those whose streams this node has expired and no longer
     /// accepts.
-    floors: BTreeMap<NodeId, Floor>,
-    /// The highest epoch in any entry that was evicted from `floors`. That map records, for each origin, the
-    /// epochs whose streams this node has expired. An unknown stream at or below this epoch may therefore
-    /// have been delivered already.
-    floor_lost: Option<Epoch>,
+    floors: Floors,
     pub(super) dormant: DormantStreams,
     /// The time of the newest message that this node can no longer offer to a returning neighbor.
     pub(super) forgotten: Option<Moment>,
@@ -120,8 +116,7 @@ impl StreamTable {
             custodian: true,
             skipped: false,
             reports: RecentReports::default(),
-            floors: BTreeMap::new(),
-            floor_lost: None,
+            floors: Floors::new(config.streams_max),
             dormant: DormantStreams::new(config.streams_max),
             forgotten: None,
             evicted_epochs: BTreeMap::new(),
@@ -225,7 +220,7 @@ impl StreamTable {
         self.local.check(links);
         let held: usize = self.table.iter().map(|(_, inbound)| inbound.held_bytes()).sum();
         debug_assert!(held == self.held_bytes, "{held} bytes are held back, not {}", self.held_bytes);
-        debug_assert!(self.floors.len() <= self.streams_max, "{} floors", self.floors.len());
+        self.floors.check();
         self.dormant.check();
         debug_assert!(self.evicted_epochs.len() <= self.streams_max, "{} crowded", self.evicted_epochs.len());
     }
@@ -379,28 +374,19 @@ impl StreamTable {
     pub(super) fn retire(&mut self, id: &StreamId) {
         let Some(inbound) = self.remove(id) else { return };
         self.keep_position(id, inbound, Cause::Ended);
-        self.floors.entry(id.origin).or_default().retire(id.epoch);
-        if self.floors.len() > self.streams_max
-            && let Some((epoch, oldest)) =
-                self.floors.iter().map(|(node, floor)| (floor.highest(), *node)).min()
-        {
-            self.floors.remove(&oldest);
-            self.floor_lost = self.floor_lost.max(epoch);
-        }
+        self.floors.retire(id.origin, id.epoch);
     }
 
     /// Allows new streams of an origin's `epoch`, even if this node has already expired the streams of a
-    /// later epoch. Called when the origin is known to have joined in `epoch`. See [`Floor::exempt`].
+    /// later epoch. Called when the origin is known to have joined in `epoch`. See [`Floors::exempt`].
     pub(crate) fn readmit(&mut self, origin: NodeId, epoch: Epoch) {
-        if let Some(floor) = self.floors.get_mut(&origin) {
-            floor.exempt(epoch);
-        }
+        self.floors.exempt(origin, epoch);
     }
 
     /// Returns whether this node rejects new streams of an origin's `epoch`, because it has already expired
     /// streams of that epoch or a later one.
     pub(crate) fn is_retired(&self, origin: NodeId, epoch: Epoch) -> bool {
-        self.floors.get(&origin).is_some_and(|floor| floor.bars(epoch))
+        self.floors.bars(origin, epoch)
     }
 
     /// Returns the highest epoch of an origin among all streams that this node follows or has followed. The
@@ -411,16 +397,14 @@ impl StreamTable {
             self.table.of_origin(origin).filter(|(_, inbound)| inbound.proven && counts(inbound.progress));
         let dormant = self.dormant.of_origin(origin).map(|(id, _)| id);
         let streams = followed.map(|(id, _)| id).chain(dormant).map(|id| id.epoch).max();
-        streams
-            .max(self.floors.get(&origin).and_then(Floor::highest))
-            .max(self.evicted_epochs.get(&origin).copied())
+        streams.max(self.floors.highest(origin)).max(self.evicted_epochs.get(&origin).copied())
     }
 
     /// Returns whether this node may have expired an unknown stream earlier and then forgotten that it did.
     /// This node records the epochs of expired streams per origin in `floors`, but evicts entries when that
     /// map is full.
     pub(super) fn is_below_lost_floor(&self, id: &StreamId) -> bool {
-        self.floor_lost.is_some_and(|lost| id.epoch <= lost)
+        self.floors.may_have_barred(id.epoch)
             && self.table.get(id).is_none()
             && !self.is_dormant_through(id, Sequence::ZERO)
     }

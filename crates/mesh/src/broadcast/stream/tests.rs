@@ -22,7 +22,7 @@ fn table_with_hole(lower: &mut Lower) -> (StreamTable, StreamId) {
 }
 
 fn insert(lower: &mut Lower, streams: &mut StreamTable, stream: &StreamId, sequence: u64) {
-    let arrival = BatchArrival { hops: 1, sources: &[], is_history: false, baseline_known: true };
+    let arrival = BatchArrival { hops: 1, sources: &[], is_history: false, is_deliverable: true };
     streams.insert_batch(
         &mut lower.env(),
         stream,

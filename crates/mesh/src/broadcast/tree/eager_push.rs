@@ -245,6 +245,7 @@ impl Plumtree {
             if hops > 0 {
                 env.cx.stats.forwarded += batch.count() as u64;
             }
+            env.membership.introduce(env.cx, id, flood);
             env.cx.push_output(Output::Data { link: id, frame: DataFrame::Flood(flood.clone()) });
             return;
         }

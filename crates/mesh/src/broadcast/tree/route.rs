@@ -59,11 +59,12 @@ impl Plumtree {
         }
         let is_full_mesh = env.membership.are_all_neighbors(env.links);
         let active = self.publish_rate.is_high(now);
-        if (is_full_mesh || active) && self.prepare_own_tree(env, now, is_full_mesh) {
+        if (is_full_mesh || active) && !env.cx.is_unlisted() && self.prepare_own_tree(env, now, is_full_mesh)
+        {
             return Route::OwnTree;
         }
         // Each publisher claims one shared tree if it has no root, so that all trees get one.
-        if self.forwards() {
+        if self.forwards() && env.cx.client.is_none() {
             self.claim_shared_tree(env, now, env.cx.me.node.as_bytes()[0] % SHARED_TREES);
         }
         // A message travels to the root first, so the nearest root gives the smallest detour.

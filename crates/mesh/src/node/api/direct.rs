@@ -16,6 +16,7 @@ impl Node {
     /// # Errors
     /// Returns [`DirectError`] if the message is rejected. Nothing is sent.
     pub fn send_direct(&mut self, now: Time, to: NodeId, payload: Bytes) -> Result<u64, DirectError> {
+        self.become_listed(now);
         let result = self.direct.send_direct(&mut direct_env!(self), now, to, payload);
         self.dispatch(now);
         result
@@ -30,6 +31,7 @@ impl Node {
     /// # Errors
     /// Returns [`DirectError`] if no introduction is possible.
     pub fn approach(&mut self, now: Time, member: NodeId) -> Result<Option<u64>, DirectError> {
+        self.note_contacting(now, member);
         let result = self.direct.approach(&mut direct_env!(self), now, member);
         self.dispatch(now);
         result
@@ -41,6 +43,7 @@ impl Node {
     /// # Errors
     /// Returns [`DirectError`] if the member cannot be dialed.
     pub fn way_for_stream(&mut self, now: Time, member: NodeId) -> Result<Candidate, DirectError> {
+        self.note_contacting(now, member);
         let result = self.direct.way_for_stream(&mut direct_env!(self), now, member);
         self.dispatch(now);
         result

@@ -74,6 +74,7 @@ impl Node {
         sequence: Sequence,
         within: Duration,
     ) -> Result<u64, TooManyCounts> {
+        self.become_listed(now);
         let result = self.publish.count_members_with(&mut publish_env!(self), now, channel, sequence, within);
         self.dispatch(now);
         self.check_invariants();
@@ -163,6 +164,7 @@ impl Node {
         channel: &ChannelName,
         message: Unsent,
     ) -> Result<Published, PublishError> {
+        self.note_publishing(now, message.payload.len());
         let published = self.publish.enqueue(&mut publish_env!(self), now, channel, message);
         self.dispatch(now);
         published
@@ -201,6 +203,7 @@ impl Node {
         payload: Bytes,
         hops: u32,
     ) -> Result<Published, PublishError> {
+        self.become_member(now);
         let published = self.publish.publish_local(&mut publish_env!(self), now, channel, payload, hops);
         self.dispatch(now);
         published
@@ -225,6 +228,7 @@ impl Node {
         payload: Bytes,
         lifetime: Duration,
     ) -> Result<Published, PublishError> {
+        self.become_member(now);
         let published =
             self.publish.publish_volatile(&mut publish_env!(self), now, channel, key, payload, lifetime);
         self.dispatch(now);

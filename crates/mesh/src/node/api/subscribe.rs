@@ -78,6 +78,7 @@ impl Node {
     /// size plus 256 bytes. A request for the messages after a cursor, or for the latest values, reports the
     /// omitted messages as a gap.
     pub fn history(&mut self, now: Time, channel: &ChannelName, wanted: History, bytes_max: usize) -> u64 {
+        self.become_listed(now);
         let token = self.history.request(&mut history_env!(self), now, channel, wanted, bytes_max);
         self.dispatch(now);
         token

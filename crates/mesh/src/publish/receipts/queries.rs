@@ -225,7 +225,11 @@ impl Publisher {
     fn complete_queries(&mut self, env: &mut Env<'_>, now: Time) {
         let informed = env.membership.is_synced() && env.links.has_neighbors();
         let complete = env.membership.members().is_complete();
-        let others = env.membership.size_estimate(env.cx).saturating_sub(1);
+        // An unlisted client does not count itself in a roll call.
+        let members = env.membership.members();
+        let is_unlisted = |node| members.is_unlisted(node) && members.is_alive(node);
+        let unlisted = env.links.flooding().filter(|link| is_unlisted(link.peer)).count();
+        let others = env.membership.size_estimate(env.cx).saturating_sub(1 + unlisted);
         let mut waiting = std::mem::take(&mut self.queries.waiting);
         waiting.retain_mut(|count| {
             if count.members.is_some_and(|before| before != others) && complete {

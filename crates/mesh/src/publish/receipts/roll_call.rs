@@ -232,7 +232,7 @@ impl Publisher {
         let whole = whole_after < call.messages.first() || has_declined(env, &call.messages);
         // Neighbors that opted out of the stream count only once this node has the messages for them.
         let waits = |id| !here && env.broadcast.is_unwanted_by(env.links, id, stream);
-        let has_all = here && whole && call.upstream.is_some();
+        let has_all = here && whole && call.upstream.is_some() && !env.cx.is_unlisted();
         (position, call.downstream_members(|link| !waits(link)).saturating_add(u32::from(has_all)))
     }
 

@@ -187,6 +187,8 @@ fn with_former_neighbors(neighbors: u16, others: u16, status: MemberStatus) -> S
         stage.peer_disconnects(n, DisconnectReason::NodeTooSlow);
     }
     stage.report(1, past, status);
+    // Twelve members or so remain, which is few enough for each to dial at the full rate.
+    stage.report(1, 101 + 11 - neighbors..140, MemberStatus::Left);
     stage
 }
 
@@ -284,6 +286,22 @@ fn suspected_partition_speeds_up_dials_of_past_members() {
         }
         assert!(dials.len() > 50, "more often than one is forgiven otherwise: {}", dials.len());
     }
+}
+
+/// Section 3.11: the members of a larger mesh together dial about once a second.
+#[test]
+fn members_of_a_large_mesh_share_the_dials_of_past_members() {
+    let mut stage = with_former_neighbors(8, 8, MemberStatus::Failed);
+    stage.report_alive(1, 200..248);
+    stage.vouch = false;
+    for n in 6..=8 {
+        stage.lose_link(n);
+    }
+    let before = stage.dials().len();
+    stage.run_for(25 * MINUTE);
+    // It is one of about sixty members.
+    let dials = stage.dials().len() - before;
+    assert!((12..=45).contains(&dials), "{dials}");
 }
 
 /// Section 5.4: in a large mesh, the member table holds only a sample of the members. A neighbor outside the

@@ -48,6 +48,7 @@ impl Mesh {
     /// # Ok(()) }
     /// ```
     pub async fn wait_members(&self) -> Result<Vec<MemberInfo>, Left> {
+        self.driver.host().request_members();
         self.driver.host().watches().wait_for(|readiness| readiness.members_known).await?;
         self.members().await
     }
@@ -68,6 +69,7 @@ impl Mesh {
     /// # Ok(()) }
     /// ```
     pub async fn size(&self) -> Result<MeshSize, Left> {
+        self.driver.host().fetch_members().await;
         self.driver.ask(Command::Size).await
     }
 

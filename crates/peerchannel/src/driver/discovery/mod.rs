@@ -11,19 +11,21 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{BoxFuture, FutureExt as _, Shared};
 use peerchannel_mesh::{Candidate, Role};
 use peerchannel_resolver::{
     Announcement, CompositeResolver, MeshKey, Registration, Resolver, keep_registered,
 };
-use peerchannel_runtime::time::timeout;
+use peerchannel_runtime::time::{sleep, timeout};
 use peerchannel_security::{ResolverSecret, StretchedPassword, resolver_key};
-use peerchannel_wire::{MeshId, NodeId};
+use peerchannel_wire::MeshId;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{Instrument as _, Span};
 
 use self::health::Health;
 use crate::dispatch::Registry;
+use crate::host::{Host, Readiness};
 use crate::types::{JoinError, ResolverInfo};
 
 pub(crate) use self::choice::{CheckedChoice, Local, Rendezvous, ResolverChoice, Service};
@@ -35,9 +37,16 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of nodes requested per lookup: twice the target number of neighbors.
 const RESOLVE_MAX: usize = 16;
 
-/// Time after which a short-lived node announces itself on the LAN (a guess). Most one-shot commands have
-/// left by then, so members do not dial them in vain, and other commands do not find them first.
+/// Time after which a short-lived node announces itself on the LAN, unless it has a neighbor (a guess). Most
+/// one-shot commands have left by then, so members do not dial them in vain, and other commands do not find them first.
 const TRANSIENT_ANNOUNCE_DELAY: Duration = Duration::from_millis(250);
+
+/// Time that the member of the last run gets to answer, before the resolvers are asked. It suffices for a handshake on a
+/// LAN (a guess).
+const FORMER_MEMBER_WAIT: Duration = Duration::from_millis(100);
+
+/// Time for which a short-lived node that has a neighbor stays silent on the LAN, where every machine pays for a query.
+const CLIENT_SILENCE: Duration = Duration::from_secs(1);
 
 /// The resolvers of one mesh.
 pub(super) struct Discovery {
@@ -51,6 +60,8 @@ pub(super) struct Discovery {
     // The registrars unregister and end when this sender is dropped.
     announcement: Option<watch::Sender<Announcement>>,
     registrars: JoinSet<()>,
+    /// Resolves when lookups may begin.
+    ready: Shared<BoxFuture<'static, ()>>,
     // The result of the last lookup.
     found: Vec<Candidate>,
 }
@@ -95,13 +106,15 @@ impl Discovery {
             secrets,
             announcement: None,
             registrars: JoinSet::new(),
+            ready: std::future::ready(()).boxed().shared(),
             found: Vec::new(),
         };
         Ok((discovery, rendezvous))
     }
 
     /// Starts the tasks that keep this node registered with the resolvers. The tasks log within `span`.
-    pub(super) fn register(&mut self, node: NodeId, addresses: &[SocketAddr], role: Role, span: &Span) {
+    pub(super) fn register(&mut self, host: &Host, addresses: &[SocketAddr], role: Role, span: &Span) {
+        let node = host.info().node();
         let (sender, receiver) = watch::channel(Announcement { addresses: addresses.to_vec(), wakes: 0 });
         let registration = Registration { mesh: self.key, node, addresses: addresses.to_vec() };
         for (index, resolver) in self.resolver.parts().iter().enumerate() {
@@ -111,15 +124,29 @@ impl Discovery {
             let is_delayed =
                 role == Role::Transient && self.lan.as_ref().is_some_and(|(lan, _)| *lan == index);
             let mut changes = receiver.clone();
+            let silence = stay_silent(host.watches().readiness(), TRANSIENT_ANNOUNCE_DELAY);
             let registrar = async move {
-                let unregistered = async { while changes.changed().await.is_ok() {} };
-                if !is_delayed || timeout(TRANSIENT_ANNOUNCE_DELAY, unregistered).await.is_err() {
-                    registrar.await;
+                if is_delayed {
+                    tokio::select! {
+                        biased;
+                        () = async { while changes.changed().await.is_ok() {} } => return,
+                        () = silence => {}
+                    }
                 }
+                registrar.await;
             };
             self.registrars.spawn(registrar.instrument(span.clone()));
         }
         self.announcement = Some(sender);
+    }
+
+    /// Delays the first lookups, because this node dials the member that served its last run.
+    pub(super) fn await_former_member(&mut self, host: &Host) {
+        self.ready = stay_silent(host.watches().readiness(), FORMER_MEMBER_WAIT).boxed().shared();
+    }
+
+    pub(super) const fn uses_lan(&self) -> bool {
+        self.lan.is_some()
     }
 
     /// Refreshes this node's registrations with the resolvers now, with new addresses if any are given.
@@ -143,7 +170,7 @@ impl Discovery {
 
     /// Returns a lookup to run as a task. A failed lookup yields no candidates; `Health` reports the error.
     pub(super) fn resolve(&self) -> impl Future<Output = Vec<Candidate>> + Send + use<> {
-        look_up(self.resolver.clone(), self.key, RESOLVE_MAX)
+        self.look_up(self.resolver.clone(), RESOLVE_MAX)
     }
 
     /// Returns a lookup on the LAN alone, which ends as soon as `wanted` nodes have answered.
@@ -151,7 +178,25 @@ impl Discovery {
         &self,
         wanted: usize,
     ) -> Option<impl Future<Output = Vec<Candidate>> + Send + use<>> {
-        self.lan.as_ref().map(|(_, lan)| look_up(lan.clone(), self.key, wanted))
+        self.lan.as_ref().map(|(_, lan)| self.look_up(lan.clone(), wanted))
+    }
+
+    fn look_up(
+        &self,
+        resolver: Arc<dyn Resolver>,
+        max: usize,
+    ) -> impl Future<Output = Vec<Candidate>> + Send + use<> {
+        let ready = self.ready.clone();
+        let key = self.key;
+        async move {
+            ready.await;
+            let found = timeout(RESOLVE_TIMEOUT, resolver.resolve(key, max)).await;
+            let found = found.ok().and_then(Result::ok).unwrap_or_default();
+            found
+                .into_iter()
+                .map(|found| Candidate { node: found.node, addresses: found.addresses })
+                .collect()
+        }
     }
 
     pub(super) fn note_found(&mut self, found: &[Candidate]) {
@@ -195,10 +240,12 @@ impl Discovery {
     }
 }
 
-async fn look_up(resolver: Arc<dyn Resolver>, key: MeshKey, max: usize) -> Vec<Candidate> {
-    let found = timeout(RESOLVE_TIMEOUT, resolver.resolve(key, max)).await;
-    let found = found.ok().and_then(Result::ok).unwrap_or_default();
-    found.into_iter().map(|found| Candidate { node: found.node, addresses: found.addresses }).collect()
+/// Waits for `patience`, or for [`CLIENT_SILENCE`] from the moment within that time at which the node comes online.
+async fn stay_silent(mut readiness: watch::Receiver<Readiness>, patience: Duration) {
+    let is_online = timeout(patience, readiness.wait_for(|readiness| readiness.online)).await.is_ok();
+    if is_online {
+        sleep(CLIENT_SILENCE).await;
+    }
 }
 
 fn secrets_of(password: &StretchedPassword) -> impl Iterator<Item = ResolverSecret> + Clone + use<> {

@@ -8,6 +8,7 @@ mod cursors;
 mod headers;
 mod outbox;
 mod patterns;
+mod scripts;
 mod store;
 mod values;
 

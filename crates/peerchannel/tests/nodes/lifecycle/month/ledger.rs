@@ -33,6 +33,8 @@ struct Committed {
 pub(super) struct Ledger {
     /// Oldest first.
     committed: Vec<Committed>,
+    /// The texts that the script has published.
+    calls: BTreeSet<String>,
     transcript: DefaultHasher,
     verdict: Verdict,
 }
@@ -53,6 +55,10 @@ impl Ledger {
             copies: places.iter().copied().collect(),
         });
         (channel, text)
+    }
+
+    pub(super) fn note_call(&mut self, text: String) {
+        self.calls.insert(text);
     }
 
     /// Records that `places` have been connected for long enough to copy each other.
@@ -87,6 +93,7 @@ impl Ledger {
             .collect();
         let due = missing.len();
         let mut positions = BTreeMap::<(NodeId, Epoch, &str), Sequence>::new();
+        let mut last_calls = BTreeMap::<&str, String>::new();
         let mut reports = Vec::new();
         for item in items {
             describe(item).hash(&mut self.transcript);
@@ -98,7 +105,15 @@ impl Ledger {
             if positions.insert(stream, message.sequence) >= Some(message.sequence) {
                 self.fail(format!("{reader} has {} twice or out of order", message.text()));
             }
-            missing.remove(&*message.text());
+            // Each call of the script is a run of its own, and the texts are numbered.
+            let text = message.text().into_owned();
+            if self.calls.contains(&text)
+                && let Some(later) = last_calls.insert(message.channel.as_str(), text.clone())
+                && later >= text
+            {
+                self.fail(format!("{reader} has the script's {text} after {later}"));
+            }
+            missing.remove(&text);
         }
         self.verdict.delivered += due - missing.len();
         let kept: Vec<_> = missing.iter().filter(|(_, has_copy)| **has_copy).map(|(text, _)| text).collect();

@@ -280,6 +280,7 @@ impl Month {
             *[None, None, Some("inlet"), Some("outlet"), Some("drain")].choose(&mut self.random).unwrap();
         let (channel, text) = self.ledger.add(key, &self.connected());
         self.site.publish_once(channel, key, &text).await;
+        self.ledger.note_call(text);
     }
 
     /// Checks the running subscriptions, the desk's cursor, and a new reader.
