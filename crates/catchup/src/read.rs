@@ -405,8 +405,12 @@ impl Pass {
         // A planned predecessor is read or reported within this pass. Comparing epochs rules out a cycle.
         let is_planned =
             predecessor.stream.epoch < logged.stream.epoch && cx.planner.is_unfinished(&predecessor.stream);
+        // Only an outbox may yet hand an archive a message that no source has listed.
+        let may_turn_up = has_time
+            || cx.planner.is_unfinished(&predecessor.stream)
+            || logged.batch.predecessor().is_some_and(|named| named.is_archived);
         let waits = match missing {
-            Missing::Retry if self.seeks_predecessors => true,
+            Missing::Retry if self.seeks_predecessors && may_turn_up => true,
             Missing::Retry | Missing::Gap => is_planned || self.awaited.contains(&logged.stream.channel),
             Missing::Abandon | Missing::Stop => is_planned,
         };

@@ -528,7 +528,7 @@ mod tests {
         assert_eq!(parse_features("none"), Ok(Features::NONE));
         let listed = "trees, membership, neighborhood,byte-streams,history,receipts,large-messages,interest,\
                       grants,introductions,custody,swarm,epoch-recovery,request-sessions,expulsions,\
-                      selection";
+                      selection,clients";
         assert_eq!(parse_features(listed), Ok(Features::SUPPORTED));
         assert!(parse_features("flight").unwrap_err().contains("\"flight\" is not a feature"));
     }

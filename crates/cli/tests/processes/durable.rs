@@ -201,7 +201,8 @@ async fn kill_archives_under_load(kills: u64) {
         let (folder, confirmed) = (format!("archive-{lane}"), Arc::new(Mutex::new(BTreeSet::new())));
         for round in 0..rounds {
             let (archive, at) = tokio::task::block_in_place(|| archive(&place, NO_SEED, &folder));
-            let publisher = join(&at).role(Role::Transient).await.unwrap();
+            let state = place.path(&format!("state-{lane}"));
+            let publisher = join(&at).role(Role::Transient).state_folder(state).await.unwrap();
             let (channel, mut load) = (publisher.channel("c"), tokio::task::JoinSet::new());
             let (sender, mut published) = tokio::sync::mpsc::channel(64);
             load.spawn(async move {

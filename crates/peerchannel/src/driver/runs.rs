@@ -13,7 +13,7 @@ use peerchannel_runtime::time::sleep;
 use peerchannel_wire::{AdmissionRefusal, ChannelName, Position};
 use tokio::sync::Notify;
 
-use crate::platform::blocking;
+use crate::platform::blocking_if;
 use crate::platform::runs::{RunFile, Runs};
 
 /// Minimum interval between two writes while the node runs. A run that is killed leaves what it had committed that long
@@ -23,6 +23,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The link between this run and the others of the same user and mesh.
 pub(super) struct RunRecord {
     file: RunFile,
+    /// Whether the file is accessed on another thread. A simulated node avoids that, to stay deterministic.
+    uses_threads: bool,
     /// The content of the file when this run began.
     earlier: Runs,
     unsaved: Mutex<Unsaved>,
@@ -41,14 +43,15 @@ struct Unsaved {
 }
 
 impl RunRecord {
-    pub(super) async fn open(file: RunFile) -> std::io::Result<Arc<Self>> {
-        blocking(move || {
+    pub(super) async fn open(file: RunFile, uses_threads: bool) -> std::io::Result<Arc<Self>> {
+        blocking_if(uses_threads, move || {
             let earlier = file.load().unwrap_or_else(|error| {
                 tracing::debug!(%error, file = %file.path().display(), "no earlier run is known");
                 Runs::default()
             });
             Arc::new(Self {
                 file,
+                uses_threads,
                 earlier,
                 unsaved: Mutex::default(),
                 live_feeds: Mutex::default(),
@@ -110,6 +113,7 @@ impl RunRecord {
     }
 
     pub(super) async fn save(self: Arc<Self>) {
+        let uses_threads = self.uses_threads;
         let save = move || {
             let _saving = lock(&self.saving);
             let Unsaved { tails, member, has_member_changed } = std::mem::take(&mut *lock(&self.unsaved));
@@ -130,7 +134,7 @@ impl RunRecord {
             }
         };
         // It fails only if the runtime shuts down.
-        let _ = blocking(save).await;
+        let _ = blocking_if(uses_threads, save).await;
     }
 }
 

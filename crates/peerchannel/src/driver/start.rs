@@ -303,9 +303,11 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
         None
     };
     let runs = match state.state_folder() {
-        Some(folder) if HAS_FILES && is_short_lived => {
-            Some(RunRecord::open(RunFile::new(folder, &mesh)).await.map_err(StartError::from)?)
-        }
+        Some(folder) if HAS_FILES && is_short_lived => Some(
+            RunRecord::open(RunFile::new(folder, &mesh), state.owns_port())
+                .await
+                .map_err(StartError::from)?,
+        ),
         _ => None,
     };
     let earlier = runs.as_ref().map(|runs| runs.earlier().clone()).unwrap_or_default();

@@ -106,7 +106,8 @@ impl RunFile {
         if !self.0.metadata()?.is_file() {
             return Err(io::Error::other("not a regular file"));
         }
-        let file = File::open(&self.0)?;
+        // If no run can update the file, all would follow the same old run, and not be ordered among themselves.
+        let file = File::options().read(true).write(true).open(&self.0)?;
         lock(|| file.try_lock_shared())?;
         read(&file)
     }

@@ -14,7 +14,7 @@ use super::{Figures, Host, PASSWORD, Running, SERVER_IP, call, isolated};
 use crate::process::at;
 
 /// Target for the median time of repeated calls, as a multiple of that of `mosquitto_pub`.
-const RATIO_MAX: f64 = 10.0;
+const RATIO_MAX: f64 = 3.0;
 
 const BROKER_PORT: u16 = 1883;
 

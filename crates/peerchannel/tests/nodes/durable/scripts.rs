@@ -106,6 +106,30 @@ async fn history_and_cursor_yield_the_calls_of_a_script_in_order_although_its_cl
 }
 
 #[tokio::test(start_paused = true)]
+async fn call_whose_predecessor_is_lost_keeps_its_place_in_history() {
+    let (mut world, time, home) = (World::new(), Time::new(), tempfile::tempdir().unwrap());
+    let hub = world.join("hub").wall_clock(time.clock(0)).store_with(on(&SimulatedDisk::default()));
+    let hub = hub.await.unwrap();
+    let reader = join_via(&hub, world.join("reader").wall_clock(time.clock(0))).await;
+    let mut empty = history(&reader, "c", ALL).await;
+    assert!(within(empty.next_in_history()).await.is_none());
+    let cursor = empty.cursor().unwrap();
+    reader.leave().await;
+
+    let mut elsewhere = World::new();
+    let other = elsewhere.join("hub").role(Role::Custodian).wall_clock(time.clock(0)).await.unwrap();
+    call(script(&mut elsewhere, &other, Some(home.path())).wall_clock(time.clock(0)), 0).await;
+    for number in 1..5 {
+        let home = (number < 3).then(|| home.path());
+        call(script(&mut world, &hub, home).wall_clock(time.clock(0)), number).await;
+    }
+    let reader = join_via(&hub, world.join("reader").wall_clock(time.clock(0))).await;
+    for start in [ALL, peerchannel::History::From(cursor)] {
+        expect(&mut history(&reader, "c", start).await, 1..5).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn call_follows_all_earlier_calls_that_overlapped() {
     let (mut world, time, home) = (World::new(), Time::new(), tempfile::tempdir().unwrap());
     let hub = world.join("hub").role(Role::Custodian).wall_clock(time.clock(0)).await.unwrap();

@@ -107,13 +107,14 @@ impl Ledger {
             }
             // Each call of the script is a run of its own, and the texts are numbered.
             let text = message.text().into_owned();
-            if self.calls.contains(&text)
+            let is_due = missing.remove(&text).is_some();
+            if is_due
+                && self.calls.contains(&text)
                 && let Some(later) = last_calls.insert(message.channel.as_str(), text.clone())
                 && later >= text
             {
                 self.fail(format!("{reader} has the script's {text} after {later}"));
             }
-            missing.remove(&text);
         }
         self.verdict.delivered += due - missing.len();
         let kept: Vec<_> = missing.iter().filter(|(_, has_copy)| **has_copy).map(|(text, _)| text).collect();
