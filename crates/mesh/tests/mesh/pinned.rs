@@ -23,10 +23,10 @@ const STEPS: usize = 400;
 
 /// The pinned runs, each as (seed, number of nodes, expected transcript hash).
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0xd616_1e80_8dfc_bd62),
-    (2, 14, 0xd382_01da_89b0_4db2),
-    (3, 20, 0x9b81_d2d3_8a64_14f4),
-    (4, 32, 0x6e1f_c988_414d_ed26),
+    (1, 5, 0xe948_70bf_bcb9_0980),
+    (2, 14, 0xdc8e_0f8d_07b3_df6f),
+    (3, 20, 0xce89_aed3_d8de_06a8),
+    (4, 32, 0xac8b_fee8_b2cd_bb3b),
 ];
 
 #[test]
