@@ -352,7 +352,11 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     core.follow(earlier.tails);
     // A standalone node bypasses its outbox, which would name its earlier runs.
     if let Some(store) = store.as_ref().filter(|_| plan.config.mesh.standalone) {
-        core.follow(store.tails_after(state.clock().now_ms()).await?);
+        match store.tails_after(state.clock().now_ms()).await {
+            Ok(tails) => core.follow(tails),
+            // A store that fails stops no live message.
+            Err(error) => tracing::warn!(parent: &span, %error, "earlier runs are ordered only by the clock"),
+        }
     }
     let mailbox = Mailbox::new(commands.downgrade(), Command::Host);
     let host =
