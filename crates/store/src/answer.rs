@@ -10,6 +10,7 @@ use peerchannel_wire::{
 
 use crate::described::Described;
 use crate::error::StoreError;
+use crate::last::{Last, Start};
 use crate::log::{Head, Log, Page, ValueKey};
 use crate::summary::Summary;
 
@@ -19,14 +20,6 @@ pub(crate) const PAGE_BYTES: usize = 512 << 10;
 
 /// Maximum number of entries in one page of a replay answer, regardless of their size.
 pub(crate) const PAGE_ENTRIES: usize = 1024;
-
-/// Maximum number of streams that the store considers when a replay request asks for the last N messages (a
-/// guess). The streams with the newest messages are preferred. Tracking this number of streams takes 8 MiB of
-/// memory.
-const CANDIDATES_MAX: usize = 1 << 16;
-
-/// The first message of a stream that lies in the requested history range, and its publish time.
-type Start = (Sequence, u64);
 
 /// A response to a replay request, produced one page at a time.
 #[derive(Debug)]
@@ -54,7 +47,7 @@ enum Selection {
 #[derive(Debug)]
 enum Phase {
     Scan { scan: Box<Scan>, now_ms: u64 },
-    Choose { query: ReplayQuery, count: u32, last: Last },
+    Choose { query: ReplayQuery, last: Last },
     List { query: ReplayQuery, starts: HashMap<StreamId, Start>, after: Option<StreamId> },
     Values { query: ReplayQuery, after: Option<ValueKey>, lists_damage: bool },
     DamagedValues { query: ReplayQuery, after: Option<ValueKey> },
@@ -150,12 +143,16 @@ impl Answer {
                 self.rest = Phase::list(scan.query.clone());
                 return self.page(log);
             }
-            Phase::Choose { query, count, last } => {
-                if let Some(window) =
-                    last.step(log, (&self.selection, self.partial.as_ref()), query, *count)?
-                {
-                    let (query, starts) =
-                        (ReplayQuery { window, ..query.clone() }, std::mem::take(&mut last.starts));
+            Phase::Choose { query, last } => {
+                let readable = |after: Option<&StreamId>| {
+                    let mut page = self.selection.streams(log, query, after)?;
+                    if let Some(rights) = &self.partial {
+                        page.items.retain(|listed| rights.may_read(&listed.stream.channel));
+                    }
+                    Ok(page)
+                };
+                if let Some((window, starts)) = last.step(log, readable)? {
+                    let query = ReplayQuery { window, ..query.clone() };
                     self.rest = Phase::List { query, starts, after: None };
                 }
                 true
@@ -219,7 +216,7 @@ impl Answer {
 impl Phase {
     fn list(query: ReplayQuery) -> Self {
         match query.window {
-            Window::Last(count @ 1..) => Self::Choose { query, count, last: Last::default() },
+            Window::Last(count @ 1..) => Self::Choose { query, last: Last::new(count) },
             _ => Self::List { query, starts: HashMap::new(), after: None },
         }
     }
@@ -270,70 +267,6 @@ fn start_since(log: &(impl Log + ?Sized), listed: &Listed, ms: u64) -> Result<Op
         probe = low.plus(high.get().saturating_sub(low.get()) / 2);
     }
     Ok(found)
-}
-
-/// The state of the search for the last N messages across all selected streams. Each step processes one page.
-#[derive(Debug, Default)]
-struct Last {
-    /// A min-heap of the candidate streams found so far, each with the publish time and last sequence of its
-    /// newest batch. The oldest is on top.
-    candidates: BinaryHeap<Reverse<(u64, StreamId, Sequence)>>,
-    after: Option<StreamId>,
-    /// Total number of messages in all listed streams.
-    total: u64,
-    /// A heap with one batch per candidate stream: the newest batch that the search has not selected yet.
-    /// `None` until all streams have been listed.
-    newest: Option<BinaryHeap<(u64, StreamId, Sequence)>>,
-    chosen: u64,
-    starts: HashMap<StreamId, Start>,
-}
-
-impl Last {
-    /// Advances the search for the last N messages by one page. Once the search is complete, returns the
-    /// history range that the replay answer must list.
-    fn step(
-        &mut self,
-        log: &(impl Log + ?Sized),
-        (selection, reader): (&Selection, Option<&Rights>),
-        query: &ReplayQuery,
-        count: u32,
-    ) -> Result<Option<Window>, StoreError> {
-        let Some(newest) = &mut self.newest else {
-            let page = selection.streams(log, query, self.after.as_ref())?;
-            let is_readable = |listed: &Listed| reader.is_none_or(|it| it.may_read(&listed.stream.channel));
-            for listed in page.items.into_iter().filter(is_readable) {
-                let lengths = listed.held.ranges().map(|(first, last)| last.get() - first.get() + 1);
-                self.total = lengths.fold(self.total, u64::saturating_add);
-                self.candidates
-                    .extend(listed.held.last().map(|last| Reverse((listed.last_ms, listed.stream, last))));
-                if self.candidates.len() > CANDIDATES_MAX.min(count as usize) {
-                    self.candidates.pop();
-                }
-            }
-            self.after = page.next;
-            if self.after.is_none() {
-                self.newest = Some(self.candidates.drain().map(|Reverse(candidate)| candidate).collect());
-            }
-            return Ok((self.after.is_none() && self.total <= u64::from(count)).then_some(Window::Since(0)));
-        };
-        for _ in 0..PAGE_ENTRIES {
-            let left = u64::from(count) - self.chosen;
-            let Some((_, stream, through)) = newest.pop().filter(|_| left > 0) else {
-                // If the messages span more than `CANDIDATES_MAX` streams, all messages are offered instead.
-                let overflowed = self.starts.len() == CANDIDATES_MAX && count as usize > CANDIDATES_MAX;
-                return Ok(Some(if overflowed { Window::Since(0) } else { query.window }));
-            };
-            let Some(head) = log.at_or_before(&stream, through)? else { continue };
-            let length = head.last.get() - head.first.get() + 1;
-            self.chosen += left.min(length);
-            self.starts
-                .insert(stream.clone(), (head.first.plus(length.saturating_sub(left)), head.published_ms));
-            if let Some(earlier) = log.at_or_before(&stream, head.first.previous())? {
-                newest.push((earlier.published_ms, stream, earlier.last));
-            }
-        }
-        Ok(None)
-    }
 }
 
 /// A k-way merge of stream ranges by publish time. The ranges of one publisher in one channel form a *chain*.

@@ -41,7 +41,9 @@ mod seal;
 mod usage;
 
 mod answer;
+mod last;
 mod log;
+mod runs;
 mod summary;
 
 mod disk;

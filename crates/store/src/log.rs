@@ -58,6 +58,12 @@ pub trait Log {
         Ok(bytes)
     }
 
+    /// Returns when the newest batch of a stream was stored, in ms since 1970, or zero if the log does not record that.
+    fn stored_ms(&self, stream: &StreamId) -> Result<u64, StoreError> {
+        let _ = stream;
+        Ok(0)
+    }
+
     /// Describes the damaged batch that ends at `last`. Call this method when [`batch`](Self::batch) has
     /// returned no content. Returns `None` if the content is missing because the batch has expired.
     fn damaged_batch(&self, stream: &StreamId, last: Sequence) -> Result<Option<DamagedBatch>, StoreError> {

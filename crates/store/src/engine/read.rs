@@ -141,6 +141,10 @@ impl Log for Store {
         self.read_stream(&listed.stream, |_, _, row| Ok(row.bytes))
     }
 
+    fn stored_ms(&self, stream: &StreamId) -> Result<u64, StoreError> {
+        self.read_stream(stream, |_, _, row| Ok(row.times.stored_ms))
+    }
+
     fn damaged_batch(&self, stream: &StreamId, last: Sequence) -> Result<Option<DamagedBatch>, StoreError> {
         self.read_stream(stream, |view, storage, row| {
             let Some((_, row)) = batch_at(view, row, last)? else { return Ok(None) };
