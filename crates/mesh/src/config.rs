@@ -71,6 +71,8 @@ pub struct Config {
     /// members then get them only from its retention or its archive.
     pub standalone: bool,
     /// Bytes of messages retained to serve other members, shared fairly among the origins. Default 64 MiB.
+    ///
+    /// The node remembers one departed publisher, with its messages, for each 5 KiB of it, and at least 1,024.
     pub retention_bytes: usize,
     /// Maximum bytes of out-of-order messages that the node buffers. Default 16 MiB. The value must be at
     /// least `max_message`. When the buffer is full, the node drops the latest messages and later requests
@@ -251,6 +253,12 @@ const TIME_MIN: Duration = Duration::from_millis(100);
 /// Default limit on the number of channels in which one publisher has messages in flight (a guess). If half
 /// of `Config::streams_max` is less than this constant, that half is the default instead.
 const ACTIVE_CHANNELS_DEFAULT: usize = 16_384;
+
+/// Returns the number of ended runs, each one epoch of one publisher, that a node with `retention_bytes` remembers. With
+/// one small message each, they take about a third of that many bytes.
+pub(crate) fn ended_runs_max(retention_bytes: usize) -> usize {
+    (retention_bytes / 5120).max(1024)
+}
 
 /// Upper limit of `retention_bytes` and of `hold_back_bytes`. It is 16 GiB, or 1 GiB on a 32-bit target so
 /// that both buffers fit into the address space.

@@ -12,6 +12,7 @@
 mod muting;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_wire::{
@@ -61,6 +62,9 @@ pub(crate) use best_effort_env;
 /// message is in transit.
 const SEEN_MAX: usize = 16_384;
 
+/// Minimum time for which the duplicate cache keeps a message while it has room. It drops the message within twice that time.
+const SEEN_FOR: Duration = Duration::from_secs(30 * 60);
+
 /// Maximum number of keys whose latest volatile value is tracked.
 const LATEST_MAX: usize = 4096;
 
@@ -73,6 +77,9 @@ pub(crate) struct SeenMessages {
     // The highest remaining hop count with which each message was seen.
     seen: BTreeMap<SeenKey, u32>,
     order: VecDeque<SeenKey>,
+    /// When the cache last expired messages, and how many of `order` it had then.
+    expired: Time,
+    older: usize,
     latest: BTreeMap<LatestKey, (Epoch, Sequence)>,
     latest_order: VecDeque<LatestKey>,
 }
@@ -104,8 +111,21 @@ impl SeenMessages {
                 && let Some(oldest) = self.order.pop_front()
             {
                 self.seen.remove(&oldest);
+                self.older = self.older.saturating_sub(1);
             }
         }
+    }
+
+    fn expire(&mut self, now: Time) {
+        if now.since(self.expired) < SEEN_FOR {
+            return;
+        }
+        for key in self.order.drain(..self.older) {
+            self.seen.remove(&key);
+        }
+        self.order.shrink_to(2 * self.order.len());
+        self.older = self.order.len();
+        self.expired = now;
     }
 
     /// Returns whether a volatile value is the newest that this node has seen for its key, and records it if
@@ -394,6 +414,10 @@ impl BestEffort {
         certification != Certification::Accepted
     }
 
+    pub(crate) fn expire(&mut self, now: Time) {
+        self.seen.expire(now);
+    }
+
     pub(crate) fn poll_event(&mut self) -> Option<BestEffortEvent> {
         self.events.pop_front()
     }
@@ -433,6 +457,17 @@ mod tests {
         asides.note(key(1), 2);
         assert_eq!(asides.classify(&key(1), 2), Novelty::Old);
         assert_eq!(asides.classify(&key(1), 3), Novelty::Further);
+    }
+
+    #[test]
+    fn seen_message_expires_after_one_to_two_periods() {
+        let mut asides = SeenMessages::default();
+        asides.note(key(1), 0);
+        asides.expire(Time::ZERO + SEEN_FOR);
+        asides.note(key(2), 0);
+        assert_eq!(asides.classify(&key(1), 0), Novelty::Old);
+        asides.expire(Time::ZERO + 2 * SEEN_FOR);
+        assert_eq!([1, 2].map(|n| asides.classify(&key(n), 0)), [Novelty::New, Novelty::Old]);
     }
 
     #[test]

@@ -518,6 +518,7 @@ impl Members {
                 }
             },
         );
+        self.departed_clients.retain(|(_, since)| now.since(*since) < TOMBSTONE_LIFETIME);
         self.rate_limits.retain(|_, rate_limits| {
             rate_limits.changes.full_at() > now
                 || rate_limits.doubted.is_some_and(|(at, _)| now.since(at) < DOUBT_RETENTION)

@@ -125,6 +125,7 @@ impl Node {
         }
         self.membership.forget_tombstones(now, |node| self.broadcast.streams().has_origin(node));
         self.policy.expire_backoffs(now);
+        self.best_effort.expire(now);
         self.broadcast.expire(&mut broadcast_env!(self), now);
         self.publish.repeat_status(&mut publish_env!(self), now);
         self.publish.release_idle(&mut publish_env!(self));

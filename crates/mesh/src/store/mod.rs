@@ -6,14 +6,19 @@
 //! quiet ones, and many quiet ones cannot displace those that are in flight. Batches that a slow reader still lacks get a
 //! second chance, so that their publisher's other channels do not displace them (docs/protocol.md section 4.8).
 //!
+//! The store also shrinks before it is full. It keeps only so many runs that have [ended], and drops the old batches that
+//! are [expendable].
+//!
 //! # Invariants
 //! - Accounted memory never exceeds `Config::retention_bytes`.
 //! - A batch is stored as it was signed, and is shared with the links that send it.
 //! - [`Store::find`], the latest values and the journal yield only batches with a verified signature.
 
 mod deferred;
+mod ended;
 mod evicted;
 mod eviction_times;
+mod expendable;
 mod newest;
 mod ring;
 mod values;
@@ -24,19 +29,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use peerchannel_wire::{
-    Batch, Body, ChannelName, Epoch, HistoryPart, LoggedBatch, MeshId, NodeId, Position, Route, Sequence,
-    StreamId, StreamRange,
+    Batch, Body, ChannelName, Channels, Epoch, HistoryPart, LoggedBatch, MeshId, NodeId, Position, Route,
+    Sequence, StreamId, StreamRange,
 };
 
 pub(crate) use self::deferred::Proof;
 pub use self::deferred::VerifyFn;
 use self::deferred::{VERIFY_COST, Validity, Verifier};
+use self::ended::EndedRuns;
 use self::eviction_times::EvictionTimes;
+use self::expendable::Expendable;
 pub(crate) use self::newest::Newest;
 use self::ring::{Entry, Ring};
 use self::values::Values;
 pub use self::view::Retention;
+use crate::config::ended_runs_max;
 use crate::context::StreamList;
+use crate::time::Time;
 
 /// Memory overhead of a batch beyond [`Batch::memory_bytes`]: its map entry, reference counts and allocator
 /// headers. Measured by `tests/mesh/memory.rs`.
@@ -48,6 +57,9 @@ const ENTRY_OVERHEAD: usize = 176;
 /// stored with the hashes of the batch's other messages. With the default budget, the cache holds 12,500 such
 /// values. The rest of the budget is still enough for `publish_window_bytes` of small batches.
 const VALUES_EIGHTHS: usize = 5;
+
+/// Divisor that gives the part of the retention budget up to which expendable batches stay, however old they are.
+const EXPENDABLE_SHARE: usize = 16;
 
 /// Maximum number of publishers that one eviction spares because all their batches are recent. Flow control gives no
 /// share to more than 64.
@@ -92,8 +104,12 @@ pub(crate) struct Store {
     awaited: BTreeMap<StreamId, Sequence>,
     values: Values,
     evictions: EvictionTimes,
+    ended: EndedRuns,
+    expendable: Expendable,
     /// Newly stored batches that the driver has not collected yet. `None` unless this node is an archive.
     journal: Option<Vec<LoggedBatch>>,
+    /// The value of `kept` when the driver last collected the journal.
+    collected: u64,
     /// `None` unless the driver has enabled deferred verification.
     verifier: Option<Box<Verifier>>,
 }
@@ -111,7 +127,10 @@ impl Store {
             awaited: BTreeMap::new(),
             values: Values::new(limit / 8 * VALUES_EIGHTHS),
             evictions: EvictionTimes::default(),
+            ended: EndedRuns::new(ended_runs_max(limit)),
+            expendable: Expendable::default(),
             journal: None,
+            collected: 0,
             verifier: None,
         }
     }
@@ -130,7 +149,7 @@ impl Store {
     /// unverified ones of its stream.
     pub(crate) fn take_offender(&mut self) -> Option<NodeId> {
         let (stream, first) = self.verifier.as_mut()?.take_invalid()?;
-        let later = self.rings.get(&stream).into_iter().flat_map(|ring| ring.range(first..));
+        let later = self.rings.get(&stream).into_iter().flat_map(|ring| ring.starting_at(first));
         let unverified = later.filter(|entry| !entry.validity.is_confirmed());
         for first in unverified.map(|entry| entry.retained.batch.first()).collect::<Vec<_>>() {
             self.remove(&stream, first);
@@ -143,7 +162,22 @@ impl Store {
     }
 
     pub(crate) fn take_journal(&mut self) -> Vec<LoggedBatch> {
+        self.collected = self.kept;
         self.journal.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Sets the channels whose batches the driver writes to disk.
+    pub(crate) fn set_archived(&mut self, channels: Vec<Channels>) {
+        self.expendable.set_archived(channels);
+    }
+
+    /// Records that the batches which the driver has collected are on disk, except those after the given positions.
+    pub(crate) fn note_synced<'a>(&mut self, unsynced: impl Iterator<Item = (&'a StreamId, Sequence)>) {
+        let oldest = |(stream, position): (&StreamId, Sequence)| {
+            self.rings.get(stream)?.starting_at(position.next()).map(|entry| entry.age).next()
+        };
+        let synced_before = unsynced.filter_map(oldest).fold(self.collected, u64::min);
+        self.expendable.set_synced_before(synced_before);
     }
 
     /// Returns the message before the first one of a stream that the driver has yet to collect.
@@ -198,7 +232,7 @@ impl Store {
         debug_assert!(proof == Proof::Signature || self.can_defer(&retained.batch));
         self.keep_values(stream, &retained);
         let first = retained.batch.first();
-        if let Some(old) = self.rings.get(stream).and_then(|ring| ring.range(first..=first).next()) {
+        if let Some(old) = self.rings.get(stream).and_then(|ring| ring.get(first)) {
             let rank = (payloads(&retained.batch), proof == Proof::Signature);
             if (payloads(&old.retained.batch), old.validity.is_confirmed()) >= rank {
                 return;
@@ -215,7 +249,10 @@ impl Store {
         let place = place.unwrap_or_else(|_| self.rings.insert(stream.clone(), Ring::default()));
         let ring = self.rings.at_mut(place);
         let before = ring.first_age();
-        ring.insert(Entry { age, retained, validity: Validity::new(proof) });
+        ring.insert(Entry::new(age, retained, Validity::new(proof)));
+        if !ring.is_queued {
+            ring.is_queued = self.expendable.queue(stream);
+        }
         let after = ring.first_age();
         self.move_front(stream, before, after);
         self.shrink();
@@ -283,7 +320,7 @@ impl Store {
 
     /// Returns the first sequence number of the next retained batch after `sequence`.
     pub(crate) fn next_after(&self, stream: &StreamId, sequence: Sequence) -> Option<Sequence> {
-        self.rings.get(stream)?.range(sequence.next()..).next().map(|entry| entry.retained.batch.first())
+        self.rings.get(stream)?.starting_at(sequence.next()).next().map(|entry| entry.retained.batch.first())
     }
 
     /// Iterates over the batches that hold messages in `first..=last`, for this node's own use. Their
@@ -297,8 +334,9 @@ impl Store {
         let ring = self.rings.get(stream);
         let start = self.peek(stream, first).map_or(first, |retained| retained.batch.first());
         ring.into_iter()
-            .flat_map(move |ring| ring.range(start..=last.max(start)))
+            .flat_map(move |ring| ring.starting_at(start))
             .map(|entry| &entry.retained)
+            .take_while(move |retained| retained.batch.first() <= last.max(start))
     }
 
     /// Returns the ranges of retained messages in `channel` that match a history request.
@@ -383,13 +421,64 @@ impl Store {
         }
     }
 
-    /// Evicts the least recently updated streams until at most `streams_max` remain. Each stream costs memory
-    /// beyond its batches.
-    pub(crate) fn trim(&mut self, streams_max: usize) {
-        let excess = self.rings.len().saturating_sub(streams_max);
-        if excess == 0 {
+    /// Records that this node does not follow a stream any more, or never did. Its state then counts against the budget,
+    /// and the oldest such run is evicted if there are too many.
+    pub(crate) fn note_ended(&mut self, stream: &StreamId, ended_ms: u64) {
+        if self.rings.get(stream).is_none_or(|ring| ring.has_ended) {
             return;
         }
+        let is_new_run = self.ended_streams(stream.origin, stream.epoch).next().is_none();
+        if let Some(ring) = self.rings.get_mut(stream) {
+            ring.has_ended = true;
+            let overhead = ring.overhead();
+            self.count(stream.origin, overhead, 0);
+        }
+        if is_new_run && let Some((origin, epoch)) = self.ended.insert(stream.origin, stream.epoch, ended_ms)
+        {
+            for oldest in self.ended_streams(origin, epoch).cloned().collect::<Vec<_>>() {
+                self.forget(&oldest);
+            }
+        }
+        self.shrink();
+    }
+
+    fn ended_streams(&self, origin: NodeId, epoch: Epoch) -> impl Iterator<Item = &StreamId> {
+        let of_run = self.rings.at(self.rings.places_of(origin, epoch));
+        of_run.filter(|(_, ring)| ring.has_ended).map(|(stream, _)| stream)
+    }
+
+    /// Drops the old batches that are expendable, except those with a latest value. `needed_from` returns the first message
+    /// of a stream that this node still needs.
+    pub(crate) fn drop_expendable(&mut self, now: Time, needed_from: impl Fn(&StreamId) -> Option<Sequence>) {
+        self.expendable.mark(now, self.kept);
+        while self.bytes > self.limit / EXPENDABLE_SHARE
+            && let Some((stream, before)) = self.expendable.pop()
+        {
+            let Some(ring) = self.rings.get_mut(&stream) else { continue };
+            let needed = needed_from(&stream).into_iter().chain(self.awaited.get(&stream).copied()).min();
+            let mut dropped = Vec::new();
+            let mut has_more = false;
+            for Entry { age, retained: Retained { batch, .. }, .. } in ring.iter() {
+                if *age >= before || needed.is_some_and(|needed| batch.last() >= needed) {
+                    has_more = true;
+                } else if !batch.keys().any(|(sequence, _)| self.values.get(&stream, sequence).is_some()) {
+                    dropped.push(batch.first());
+                }
+            }
+            ring.is_queued = has_more && self.expendable.queue(&stream);
+            for first in dropped {
+                self.remove(&stream, first);
+            }
+        }
+    }
+
+    /// Evicts the least recently updated streams if there are more than `streams_max`. Each stream costs memory beyond its
+    /// batches. It evicts a few more than necessary, so that it rarely sorts them.
+    pub(crate) fn trim(&mut self, streams_max: usize) {
+        if self.rings.len() <= streams_max {
+            return;
+        }
+        let excess = self.rings.len() - streams_max + streams_max / 32;
         let age = |ring: &Ring| ring.iter().map(|entry| entry.age).max();
         let mut ages: Vec<(Option<u64>, StreamId)> =
             self.rings.iter().map(|(stream, ring)| (age(ring), stream.clone())).collect();
@@ -423,8 +512,8 @@ impl Store {
         let Some(ring) = self.rings.remove(stream) else { return };
         self.evictions.note(&stream.channel, ring.newest_ms());
         self.move_front(stream, ring.first_age(), None);
-        let bytes = ring.iter().map(|entry| entry.retained.cost()).sum();
-        self.count(stream.origin, 0, bytes);
+        let bytes: usize = ring.iter().map(|entry| entry.retained.cost()).sum();
+        self.count(stream.origin, 0, bytes + ring.overhead());
     }
 
     fn shrink(&mut self) {
@@ -504,11 +593,13 @@ impl Store {
         let before = ring.first_age();
         let Some(retained) = ring.remove(first) else { return };
         let after = ring.first_age();
+        let mut bytes = retained.cost();
         if after.is_none() {
+            bytes += ring.overhead();
             self.rings.remove(stream);
         }
         self.move_front(stream, before, after);
-        self.count(stream.origin, 0, retained.cost());
+        self.count(stream.origin, 0, bytes);
     }
 
     /// Adjusts the byte count of an origin.

@@ -41,7 +41,7 @@ impl<'a> Retention<'a> {
     #[must_use]
     pub fn at_or_after(self, stream: &StreamId, sequence: Sequence) -> Option<&'a Arc<Batch>> {
         let ring = self.store.rings.get(stream)?;
-        let entry = ring.find(sequence).or_else(|| ring.range(sequence.next()..).next())?;
+        let entry = ring.find(sequence).or_else(|| ring.starting_at(sequence.next()).next())?;
         Some(&self.store.verified(stream, entry)?.batch)
     }
 
@@ -49,7 +49,7 @@ impl<'a> Retention<'a> {
     /// stream's previous retained batch.
     #[must_use]
     pub fn at_or_before(self, stream: &StreamId, sequence: Sequence) -> Option<&'a Arc<Batch>> {
-        let entry = self.store.rings.get(stream)?.range(..=sequence).next_back()?;
+        let entry = self.store.rings.get(stream)?.at_or_before(sequence)?;
         Some(&self.store.verified(stream, entry)?.batch)
     }
 

@@ -3,11 +3,11 @@
 
 #![cfg(target_os = "linux")]
 
-use crate::stage::Stage;
+use crate::stage::{SECOND, Stage, id};
 use bytes::Bytes;
 use peerchannel_mesh::{Config, Input};
 use peerchannel_wire::{
-    ChannelName, ControlFrame, DataFrame, FrameDecoder, LaneDecoder, LaneEncoder, limits,
+    ChannelName, ControlFrame, DataFrame, FrameDecoder, LaneDecoder, LaneEncoder, MemberStatus, limits,
 };
 
 const RETENTION: usize = 16 << 20;
@@ -62,6 +62,29 @@ fn following(streams: usize) -> Stage {
     stage
 }
 
+/// Returns a node that remembers `runs` departed publishers and retains one message of each.
+fn aged(runs: u16) -> Stage {
+    let mut config = Config::default();
+    config.origin_auth = false;
+    let mut stage = Stage::new(&config);
+    stage.connect_near([1]);
+    let link = stage.link(1);
+    stage.control(link, ControlFrame::Baseline { positions: Vec::new(), last: true });
+    for number in 2..runs + 2 {
+        let DataFrame::Flood(mut flood) = stage.flood(1, 1) else { unreachable!() };
+        flood.stream.origin = id(number);
+        stage.report(1, [number], MemberStatus::Left);
+        stage.input(Input::Data { link, frame: DataFrame::Flood(flood) });
+        if number % 64 == 0 {
+            stage.run_for(40 * SECOND);
+            stage.log.clear();
+            stage.events.clear();
+        }
+    }
+    assert!(stage.node.stats().streams < 1000);
+    stage
+}
+
 #[test]
 #[ignore = "slow"]
 fn retention_accounts_for_the_memory_it_uses() {
@@ -90,4 +113,10 @@ fn retention_accounts_for_the_memory_it_uses() {
     let used = resident_bytes().saturating_sub(before) - stage.node.stats().retained_bytes as usize;
     println!("{} bytes per stream", used / STREAMS);
     assert!(used / STREAMS < 1536);
+
+    let before = resident_bytes();
+    let stage = aged(13_000);
+    let ratio = resident_bytes().saturating_sub(before) as f64 / stage.node.stats().retained_bytes as f64;
+    println!("ended runs: resident / accounted = {ratio:.2}");
+    assert!(ratio < 1.3);
 }

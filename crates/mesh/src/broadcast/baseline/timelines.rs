@@ -213,13 +213,14 @@ impl JoinBaseline {
         received: &StreamTimeline,
     ) -> TimelineOutcome {
         let Position { stream, contiguous } = &received.position;
-        let known = streams.may_be_forgotten(env.cx, env.membership, stream)
-            || streams.is_dormant_through(stream, *contiguous);
+        let mut timeline = Timeline::default();
+        timeline.merge(now, &received.checkpoints);
+        let is_forgotten = streams.may_be_forgotten(env.cx, env.membership, stream)
+            && streams.reaches_evicted(now, &timeline);
+        let known = is_forgotten || streams.is_dormant_through(stream, *contiguous);
         if known || env.cx.is_own(stream) || *contiguous == Sequence::ZERO {
             return TimelineOutcome::Ignored;
         }
-        let mut timeline = Timeline::default();
-        timeline.merge(now, &received.checkpoints);
         let history = timeline.before(self.absence.joined());
         // A restored publisher may have committed these below an epoch that is retired here.
         if history < *contiguous {

@@ -77,5 +77,6 @@ impl Broadcast {
         self.order.expire(&self.streams);
         // Messages of expired streams are retained as history while there is capacity.
         env.store.trim(env.cx.config.streams_max);
+        env.store.drop_expendable(now, |stream| self.streams.needed_from(env.cx, stream));
     }
 }

@@ -14,6 +14,7 @@ use peerchannel_wire::{ControlFrame, Features, Sequence, StreamId};
 use super::digest::{list_positions, pack_frames};
 use crate::broadcast::env::Env;
 use crate::broadcast::stream::{COMPARED_AFTER_END, ENDED_STREAM_LIFETIME, StreamTable, has_ended};
+use crate::context::Moment;
 use crate::input::LinkId;
 use crate::time::Time;
 
@@ -35,29 +36,35 @@ pub(crate) fn send_ended_positions(env: &mut Env<'_>, streams: &StreamTable, now
         return;
     }
     let Some(joined) = env.links.get(id).and_then(|link| link.epoch) else { return };
-    let is_news = |at: Time| env.cx.wall_ms(at + CLOCK_SKEW) >= joined.get();
+    let wall_ms = env.cx.wall_ms(now + CLOCK_SKEW);
+    let since_join = Duration::from_millis(wall_ms.saturating_sub(joined.get()));
     // Messages of a publisher without a known certificate could not be verified.
     let is_certain = |origin| {
         env.membership.certificates().own().is_none() || env.membership.members().get(origin).is_some()
     };
-    let age = COMPARED_AFTER_END..ENDED_STREAM_LIFETIME;
-    let mut ended: Vec<(Time, &StreamId, Sequence)> = streams
+    let followed = streams
         .iter()
         .filter(|(stream, inbound)| {
-            let left_out = inbound.is_over() || has_ended(env.cx, env.membership, stream);
-            age.contains(&now.since(inbound.progress()))
-                && left_out
-                && inbound.is_proven()
-                && is_news(inbound.progress())
-                && is_certain(stream.origin)
+            inbound.is_proven() && (inbound.is_over() || has_ended(env.cx, env.membership, stream))
         })
-        .map(|(stream, inbound)| (inbound.progress(), stream, inbound.contiguous()))
-        .filter(|(.., contiguous)| *contiguous > Sequence::ZERO)
+        .map(|(stream, inbound)| (now.since(inbound.progress()), stream, inbound.contiguous()));
+    let dormant = streams.dormant_since(Moment::at(now).minus(ENDED_STREAM_LIFETIME)).filter_map(|stream| {
+        let (position, timeline) = streams.timeline_of(env.cx, stream)?;
+        Some((Moment::at(now).since(timeline.newest()?), stream, position))
+    });
+    let mut ended: Vec<(Duration, &StreamId, Sequence)> = followed
+        .chain(dormant)
+        .filter(|(age, stream, position)| {
+            (COMPARED_AFTER_END..ENDED_STREAM_LIFETIME).contains(age)
+                && *age <= since_join
+                && is_certain(stream.origin)
+                && *position > Sequence::ZERO
+        })
         .collect();
     if ended.is_empty() {
         return;
     }
-    ended.sort_unstable_by_key(|(progress, ..)| std::cmp::Reverse(*progress));
+    ended.sort_unstable_by_key(|(age, ..)| *age);
     ended.truncate(ENDED_STREAMS_MAX);
     let mut positions: Vec<(StreamId, Sequence)> =
         ended.into_iter().map(|(_, stream, at)| (stream.clone(), at)).collect();

@@ -39,6 +39,7 @@ impl StreamTable {
     pub(crate) fn age_by(&mut self, lasted: Duration) {
         self.table.iter_mut().for_each(|(_, inbound)| inbound.timeline.age_by(lasted));
         self.dormant.age_by(lasted);
+        self.evicted = self.evicted.map(|at| at.minus(lasted));
         self.forgotten = self.forgotten.map(|at| at.minus(lasted));
         self.local.age_by(lasted);
         self.selection.age_by(lasted);

@@ -37,56 +37,90 @@ impl Dormant {
     }
 }
 
-/// A bounded set of dormant streams, which evicts the one with the oldest messages.
+/// A bounded set of dormant streams, which evicts those with the oldest messages.
 #[derive(Debug)]
 pub(super) struct DormantStreams {
     streams: BTreeMap<StreamId, Dormant>,
-    // Invariant: one entry per stream, with the time of its newest message.
-    by_age: BTreeSet<(Moment, StreamId)>,
-    limit: usize,
+    // Invariant: one entry per stream, under its cause and with the time of its newest message.
+    by_age: [BTreeSet<(Moment, StreamId)>; 3],
+    /// The number of runs, each one epoch of one publisher, that have an ended stream here.
+    ended_runs: usize,
+    streams_max: usize,
+    ended_runs_max: usize,
 }
 
 impl DormantStreams {
-    pub(super) const fn new(limit: usize) -> Self {
-        Self { streams: BTreeMap::new(), by_age: BTreeSet::new(), limit }
+    pub(super) fn new(streams_max: usize, ended_runs_max: usize) -> Self {
+        Self {
+            streams: BTreeMap::new(),
+            by_age: Default::default(),
+            ended_runs: 0,
+            streams_max,
+            ended_runs_max,
+        }
     }
 
-    /// Adds a stream, and returns the one that this evicts.
-    pub(super) fn insert(&mut self, id: &StreamId, dormant: Dormant) -> Option<(StreamId, Dormant)> {
+    /// Adds a stream. The caller must then [evict](Self::evict) those that are too many.
+    pub(super) fn insert(&mut self, id: &StreamId, dormant: Dormant) {
         self.remove(id);
-        self.by_age.insert((dormant.newest(), id.clone()));
-        self.streams.insert(id.clone(), dormant);
-        if self.streams.len() <= self.limit {
-            return None;
+        if dormant.cause == Cause::Ended && !self.has_ended_stream_in_run(id) {
+            self.ended_runs += 1;
         }
-        let (_, oldest) = self.by_age.pop_first()?;
-        self.streams.remove_entry(&oldest)
+        self.by_age[dormant.cause as usize].insert((dormant.newest(), id.clone()));
+        self.streams.insert(id.clone(), dormant);
+    }
+
+    /// Removes and returns the oldest stream, if a limit is exceeded.
+    pub(super) fn evict(&mut self) -> Option<(StreamId, Dormant)> {
+        let (_, oldest) = if self.ended_runs > self.ended_runs_max {
+            self.by_age[Cause::Ended as usize].first()?
+        } else if self.streams.len() > self.streams_max {
+            self.by_age.iter().filter_map(BTreeSet::first).min()?
+        } else {
+            return None;
+        };
+        let oldest = oldest.clone();
+        let dormant = self.remove(&oldest)?;
+        Some((oldest, dormant))
     }
 
     pub(super) fn remove(&mut self, id: &StreamId) -> Option<Dormant> {
         let dormant = self.streams.remove(id)?;
-        self.by_age.remove(&(dormant.newest(), id.clone()));
+        self.by_age[dormant.cause as usize].remove(&(dormant.newest(), id.clone()));
+        if dormant.cause == Cause::Ended && !self.has_ended_stream_in_run(id) {
+            self.ended_runs -= 1;
+        }
         Some(dormant)
+    }
+
+    fn has_ended_stream_in_run(&self, id: &StreamId) -> bool {
+        let is_in_run =
+            |(other, _): &(&StreamId, &Dormant)| (other.origin, other.epoch) == (id.origin, id.epoch);
+        let before = self.streams.range(..id).rev().take_while(is_in_run);
+        let after = self.streams.range(id..).take_while(is_in_run);
+        before.chain(after).any(|(_, dormant)| dormant.cause == Cause::Ended)
     }
 
     /// Makes all messages older by `time`, for which this node's clock was stopped.
     pub(super) fn age_by(&mut self, time: Duration) {
-        for dormant in self.streams.values_mut() {
+        self.by_age = Default::default();
+        for (id, dormant) in &mut self.streams {
             dormant.timeline.age_by(time);
+            self.by_age[dormant.cause as usize].insert((dormant.newest(), id.clone()));
         }
-        self.by_age = self.streams.iter().map(|(id, dormant)| (dormant.newest(), id.clone())).collect();
     }
 
     pub(super) fn is_half_full(&self) -> bool {
-        self.streams.len() >= self.limit / 2
+        self.streams.len() >= self.streams_max / 2
     }
 
     pub(super) fn get(&self, id: &StreamId) -> Option<&Dormant> {
         self.streams.get(id)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&StreamId, &Dormant)> {
-        self.streams.iter()
+    /// Iterates over the streams whose publishers may continue them.
+    pub(super) fn silent(&self) -> impl Iterator<Item = (&StreamId, &Dormant)> {
+        self.by_age[Cause::Silent as usize].iter().filter_map(|(_, id)| self.streams.get_key_value(id))
     }
 
     pub(super) fn of_origin(&self, origin: NodeId) -> impl Iterator<Item = (&StreamId, &Dormant)> {
@@ -94,15 +128,18 @@ impl DormantStreams {
         from_origin.take_while(move |(id, _)| id.origin == origin)
     }
 
-    /// Iterates over the streams that may have messages from `moment` or later, newest first.
+    /// Iterates over the streams that may have messages from `moment` or later.
     pub(super) fn advanced_since(&self, moment: Moment) -> impl Iterator<Item = &StreamId> {
-        self.by_age.iter().rev().take_while(move |(newest, _)| *newest >= moment).map(|(_, id)| id)
+        let is_recent = move |(newest, _): &&(Moment, StreamId)| *newest >= moment;
+        self.by_age.iter().flat_map(move |ages| ages.iter().rev().take_while(is_recent)).map(|(_, id)| id)
     }
 
     /// Panics in a debug build if an invariant does not hold.
     pub(super) fn check(&self) {
-        debug_assert!(self.streams.len() <= self.limit, "{} dormant streams", self.streams.len());
-        debug_assert!(self.streams.len() == self.by_age.len(), "{} ages", self.by_age.len());
+        let ages: usize = self.by_age.iter().map(BTreeSet::len).sum();
+        debug_assert!(self.streams.len() <= self.streams_max, "{} dormant streams", self.streams.len());
+        debug_assert!(self.ended_runs <= self.ended_runs_max, "{} ended runs", self.ended_runs);
+        debug_assert!(self.streams.len() == ages, "{ages} ages");
     }
 }
 
@@ -131,14 +168,33 @@ mod tests {
 
     #[test]
     fn stream_with_the_oldest_messages_is_evicted_and_the_others_are_found_by_age() {
-        let mut streams = DormantStreams::new(2);
-        assert!(streams.insert(&id(1), ended_at(30)).is_none());
-        assert!(streams.insert(&id(2), ended_at(10)).is_none());
-        assert_eq!(streams.insert(&id(3), ended_at(20)).unwrap().0, id(2));
+        let mut streams = DormantStreams::new(2, 2);
+        streams.insert(&id(1), ended_at(30));
+        streams.insert(&id(2), ended_at(10));
+        assert!(streams.evict().is_none());
+        streams.insert(&id(3), ended_at(20));
+        assert_eq!(streams.evict().unwrap().0, id(2));
         assert_eq!(streams.advanced_since(at(20)).collect::<Vec<_>>(), [&id(1), &id(3)]);
 
         streams.age_by(Duration::from_secs(5));
         assert_eq!(streams.advanced_since(at(20)).collect::<Vec<_>>(), [&id(1)]);
+        streams.check();
+    }
+
+    #[test]
+    fn limit_of_ended_runs_counts_a_run_once_and_spares_silent_streams() {
+        let mut streams = DormantStreams::new(100, 2);
+        let sibling = StreamId { channel: ChannelName::new("d").unwrap(), ..id(2) };
+        streams.insert(&id(1), Dormant { cause: Cause::Silent, ..ended_at(1) });
+        streams.insert(&id(2), ended_at(2));
+        streams.insert(&sibling, ended_at(3));
+        streams.insert(&id(3), ended_at(4));
+        assert!(streams.evict().is_none());
+
+        streams.insert(&id(4), ended_at(5));
+        let evicted: Vec<_> = std::iter::from_fn(|| streams.evict()).map(|(id, _)| id).collect();
+        assert_eq!(evicted, [id(2), sibling]);
+        assert!(streams.silent().map(|(id, _)| id).eq([&id(1)]));
         streams.check();
     }
 }

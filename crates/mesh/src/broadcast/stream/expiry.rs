@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{Member, MemberStatus, NodeId, StreamId};
+use peerchannel_wire::{Member, MemberStatus, NodeId, Sequence, StreamId};
 
+use super::inbound::Inbound;
+use super::positions::COMPARED_AFTER_END;
 use super::table::StreamTable;
 use crate::broadcast::env::Env;
-use crate::context::{Context, Moment, Timer};
+use crate::context::{Context, Moment, Timeline, Timer};
 use crate::membership::{Membership, TOMBSTONE_LIFETIME};
 use crate::time::Time;
 
@@ -15,8 +17,11 @@ use crate::time::Time;
 pub(crate) const ENDED_STREAM_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// Time for which a stream is retained after its publisher's epoch has ended, if the stream table is more
-/// than half full.
+/// than half full or has more than [`ENDED_MAX`] ended streams.
 pub(crate) const ENDED_STREAM_LIFETIME_CROWDED: Duration = Duration::from_secs(120);
+
+/// Number of ended streams above which they leave the table early, since timers and new links visit all of it (a guess).
+const ENDED_MAX: usize = 256;
 
 /// Time for which a stream stays in the table if its publisher has been declared failed. The value is a guess, meant
 /// to cover a machine that sleeps overnight.
@@ -34,10 +39,11 @@ impl StreamTable {
                 inbound.over = over;
             }
         }
+        let ended_count = self.iter().filter(|(_, inbound)| inbound.over).count();
         let ended: Vec<(StreamId, bool)> = self
             .iter()
             .filter(|(stream, inbound)| {
-                let lifetime = self.stream_lifetime(env, stream, inbound.over);
+                let lifetime = self.stream_lifetime(env, stream, inbound, ended_count);
                 // Retiring an epoch bars its other streams, which a selective node may still need and not know.
                 let last = if env.cx.config.selective {
                     inbound.progress.max(inbound.heard)
@@ -56,6 +62,7 @@ impl StreamTable {
             }
             if over {
                 self.retire(&stream);
+                env.store.note_ended(&stream, env.cx.wall_ms(now));
             } else {
                 self.make_dormant(&stream);
             }
@@ -107,11 +114,20 @@ impl StreamTable {
     }
 
     /// Returns how long a stream is retained after its last message, or `None` while its publisher is alive.
-    fn stream_lifetime(&self, env: &Env<'_>, stream: &StreamId, over: bool) -> Option<Duration> {
+    fn stream_lifetime(
+        &self,
+        env: &Env<'_>,
+        stream: &StreamId,
+        inbound: &Inbound,
+        ended_count: usize,
+    ) -> Option<Duration> {
         let crowded = self.len() > env.cx.config.streams_max / 2;
-        if over || stream.origin == env.cx.me.node {
-            let lifetime = if crowded { ENDED_STREAM_LIFETIME_CROWDED } else { ENDED_STREAM_LIFETIME };
-            return (over || has_ended(env.cx, env.membership, stream)).then_some(lifetime);
+        if inbound.over || stream.origin == env.cx.me.node {
+            // A stream stays while it lacks messages, or while this node may have their only copy.
+            let is_surplus = ended_count > ENDED_MAX && inbound.is_idle() && self.selection.includes(stream);
+            let lifetime =
+                if crowded || is_surplus { ENDED_STREAM_LIFETIME_CROWDED } else { ENDED_STREAM_LIFETIME };
+            return (inbound.over || has_ended(env.cx, env.membership, stream)).then_some(lifetime);
         }
         // The publisher has failed, was removed from the member table, or is outside the sample.
         let status = env.membership.members().get(stream.origin).map(|member| member.status);
@@ -124,6 +140,16 @@ impl StreamTable {
     /// messages could be duplicates and must not be delivered.
     pub(crate) fn may_be_forgotten(&self, cx: &Context, membership: &Membership, stream: &StreamId) -> bool {
         self.is_below_lost_floor(stream) && has_ended(cx, membership, stream)
+    }
+
+    /// Returns whether a timeline has messages as old as those of a stream that this node has forgotten. If not, the stream
+    /// is none of those, however long ago its epoch began.
+    pub(crate) fn reaches_evicted(&self, now: Time, timeline: &Timeline) -> bool {
+        let Some(evicted) = self.evicted else { return false };
+        let age = Moment::at(now).since(evicted);
+        // A neighbor may have received the messages later, and each hop deducts from their age for clock drift.
+        let margin = COMPARED_AFTER_END + age / 100;
+        timeline.before(Moment::at(now).minus(age.saturating_sub(margin))) > Sequence::ZERO
     }
 }
 

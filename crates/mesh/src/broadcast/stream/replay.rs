@@ -21,6 +21,16 @@ impl StreamTable {
         true
     }
 
+    /// Returns the first message of a stream that this node may still read from retention: its own uncommitted messages,
+    /// and those that the application has not consumed.
+    pub(crate) fn needed_from(&self, cx: &Context, stream: &StreamId) -> Option<Sequence> {
+        if cx.is_own(stream) {
+            let committed = self.local.committed(&stream.channel).map(|(position, _)| position);
+            return Some(committed.unwrap_or_default().next());
+        }
+        self.get(stream)?.consumed().map(Sequence::next)
+    }
+
     /// Returns a range of messages from retention for redelivery, for `Node::replay`.
     pub(crate) fn replay(&self, cx: &Context, store: &Store, range: &StreamRange) -> Vec<PastItem> {
         let (stream, first, own) = (range.stream(), range.first(), cx.is_own(range.stream()));

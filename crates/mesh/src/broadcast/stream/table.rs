@@ -21,7 +21,7 @@ use super::local::LocalStreams;
 use super::positions::CachedFingerprint;
 use super::reports::RecentReports;
 use super::selection::OwnSelection;
-use crate::config::Config;
+use crate::config::{Config, ended_runs_max};
 use crate::context::{Depth, Moment, StreamList, TokenBucket, check_bound};
 use crate::input::LinkId;
 use crate::links::Links;
@@ -78,6 +78,8 @@ pub(crate) struct StreamTable {
     /// accepts.
     floors: Floors,
     pub(super) dormant: DormantStreams,
+    /// The time of the newest message of any stream that was evicted from `dormant`.
+    pub(super) evicted: Option<Moment>,
     /// The time of the newest message that this node can no longer offer to a returning neighbor.
     pub(super) forgotten: Option<Moment>,
     /// For each origin, the highest epoch of a silent stream that was evicted from `dormant`. Further messages of
@@ -108,6 +110,7 @@ pub(crate) struct StreamTable {
 
 impl StreamTable {
     pub(crate) fn new(config: &Config, me: NodeId) -> Self {
+        let runs_max = ended_runs_max(config.retention_bytes).min(config.streams_max);
         Self {
             table: StreamList::default(),
             local: LocalStreams::default(),
@@ -116,8 +119,9 @@ impl StreamTable {
             custodian: true,
             skipped: false,
             reports: RecentReports::default(),
-            floors: Floors::new(config.streams_max),
-            dormant: DormantStreams::new(config.streams_max),
+            floors: Floors::new(runs_max),
+            dormant: DormantStreams::new(config.streams_max, runs_max),
+            evicted: None,
             forgotten: None,
             evicted_epochs: BTreeMap::new(),
             held_bytes: 0,
@@ -198,8 +202,7 @@ impl StreamTable {
         let followed =
             self.table.iter().filter(|(_, inbound)| inbound.proven || inbound.contiguous > Sequence::ZERO);
         let followed = followed.map(|(id, inbound)| (id, inbound.processed()));
-        let silent = self.dormant.iter().filter(|(_, dormant)| dormant.cause == Cause::Silent);
-        followed.chain(silent.map(|(id, dormant)| (id, dormant.position)))
+        followed.chain(self.dormant.silent().map(|(id, dormant)| (id, dormant.position)))
     }
 
     /// Drops the state of a closed link from every stream.
@@ -357,10 +360,13 @@ impl StreamTable {
     }
 
     pub(super) fn insert_dormant(&mut self, id: &StreamId, dormant: Dormant) {
-        let Some((oldest, evicted)) = self.dormant.insert(id, dormant) else { return };
-        self.forgotten = self.forgotten.max(Some(evicted.newest()));
-        if evicted.cause == Cause::Silent {
-            _ = raise_epoch(&mut self.evicted_epochs, &oldest, self.streams_max);
+        self.dormant.insert(id, dormant);
+        while let Some((oldest, evicted)) = self.dormant.evict() {
+            self.evicted = self.evicted.max(Some(evicted.newest()));
+            self.forgotten = self.forgotten.max(self.evicted);
+            if evicted.cause == Cause::Silent {
+                _ = raise_epoch(&mut self.evicted_epochs, &oldest, self.streams_max);
+            }
         }
     }
 

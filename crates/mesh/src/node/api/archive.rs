@@ -40,6 +40,9 @@ impl Node {
     /// filters to it.
     pub fn retain(&mut self, logged: &LoggedBatch) {
         self.store.keep(&logged.stream, replayed(logged));
+        if !self.broadcast.streams().follows(&self.cx, &logged.stream) {
+            self.store.note_ended(&logged.stream, logged.batch.published_ms());
+        }
     }
 
     /// Like [`retain`](Self::retain), for a batch from before this node's join. This node then also offers it to a
@@ -118,7 +121,10 @@ impl Node {
 
     /// Makes this archive confirm a message in `channels` only once it is on disk, while no other neighbor is a
     /// custodian. The driver must then call [`note_synced`](Self::note_synced) after each sync.
+    ///
+    /// Old messages of these channels leave retention once they are on disk.
     pub fn confirm_when_synced(&mut self, channels: Vec<Channels>) {
+        self.store.set_archived(channels.clone());
         self.publish.unsynced_mut().set_channels(channels);
     }
 
@@ -126,6 +132,7 @@ impl Node {
     /// `unsynced` returns a position. That is the message before the first one that is not.
     pub fn note_synced(&mut self, now: Time, unsynced: impl Fn(&StreamId) -> Option<Sequence>) {
         self.publish.on_synced(&mut publish_env!(self), unsynced);
+        self.store.note_synced(self.publish.unsynced_mut().positions());
         self.dispatch(now);
     }
 

@@ -63,6 +63,10 @@ impl Unsynced {
         self.positions.get(stream).copied()
     }
 
+    pub(crate) fn positions(&self) -> impl Iterator<Item = (&StreamId, Sequence)> {
+        self.positions.iter().map(|(stream, position)| (stream, *position))
+    }
+
     pub(super) fn streams(&self) -> impl Iterator<Item = &StreamId> {
         self.positions.keys()
     }

@@ -1,5 +1,6 @@
 //! Tests of simulated meshes of a few nodes. The links have a delay, and time is virtual.
 
+mod aging;
 mod bans;
 mod certificates;
 mod channels;

@@ -300,7 +300,7 @@ impl World {
         member.histories.clear();
         let mut seed = [0; 32];
         seed[0] = u8::try_from(index).unwrap();
-        seed[1] = u8::try_from(member.epoch).unwrap();
+        seed[1..3].copy_from_slice(&u16::try_from(member.epoch).unwrap().to_le_bytes());
         let me = Me {
             mesh: MESH,
             node: member.id,

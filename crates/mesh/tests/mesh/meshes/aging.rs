@@ -1,0 +1,148 @@
+//! Tests that a node's state follows the load, and not the number of publishers and messages that it has ever seen.
+
+use std::time::Duration;
+
+use peerchannel_mesh::{Config, Event, IncompleteReason, Node};
+use peerchannel_wire::{Channels, Features, Sequence};
+
+use crate::world::{World, channel};
+
+const SECOND: Duration = Duration::from_secs(1);
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// Returns a configuration that remembers 1,024 ended runs, and keeps 256 KiB of expendable messages.
+fn small() -> Config {
+    let mut config = Config::default();
+    config.max_message = 4096;
+    config.within(8 << 20)
+}
+
+fn mesh(count: usize, config: &Config) -> World {
+    let mut world = World::full(count, config);
+    world.run_for(3 * SECOND);
+    world
+}
+
+/// Starts a member, which publishes one message and leaves.
+fn call(world: &mut World, index: usize, text: &str) {
+    world.start(index);
+    world.run_for(SECOND);
+    world.publish(index, text);
+    world.run_for(SECOND);
+    world.with(index, Node::leave);
+    world.run_for(3 * SECOND);
+}
+
+/// Publishes 200 messages of 4 kB, each under `key`.
+fn fill(world: &mut World, index: usize, name: &str, key: &'static str) {
+    for _ in 0..200 {
+        world.with(index, |node, now| {
+            let payload = vec![1; 4000].into();
+            let published = if key.is_empty() {
+                node.publish(now, &channel(name), payload)
+            } else {
+                node.publish_keyed(now, &channel(name), key.into(), payload)
+            };
+            published.unwrap();
+        });
+        world.run_for(SECOND / 10);
+    }
+}
+
+/// Returns the number of a channel's messages that a member retains.
+fn retained(world: &mut World, index: usize, name: &str) -> u64 {
+    let channels = Channels::One(channel(name));
+    let listed: Vec<_> = world.node(index).retention().streams(&channels, None).collect();
+    listed.iter().flat_map(|it| it.held.ranges()).map(|(first, last)| last.get() - first.get() + 1).sum()
+}
+
+#[test]
+fn only_the_newest_runs_are_remembered_and_a_member_that_missed_the_others_is_told() {
+    let mut world = mesh(2, &small());
+    world.with(1, Node::suspend);
+    world.add(&small(), vec![0]);
+    for number in 0..1400 {
+        call(&mut world, 2, &number.to_string());
+        assert!(world.node(0).stats().streams < 300, "after {number} calls");
+    }
+    world.run_for(2 * HOUR);
+    assert_eq!(retained(&mut world, 0, "c"), 1024);
+    assert!(world.node(0).stats().retained_bytes > 1024 * 1024, "ended streams count against the budget");
+
+    world.with(1, Node::resume);
+    world.run_for(200 * SECOND);
+    assert_eq!(world.texts(1), Vec::from_iter((376..1400).map(|number| number.to_string())));
+    let report = Event::Incomplete { channel: None, reason: IncompleteReason::LongAbsence };
+    assert!(world.saw(1, |event| *event == report));
+}
+
+#[test]
+fn returning_member_gets_a_new_stream_whose_epoch_is_older_than_the_forgotten_ones() {
+    let mut config = Config::default();
+    config.streams_max = 16;
+    let mut world = mesh(2, &config);
+    for index in 2..24 {
+        world.add(&config, vec![1]);
+        if index == 23 {
+            world.with(0, Node::suspend);
+        }
+        call(&mut world, index, &index.to_string());
+        world.run_for(HOUR + HOUR / 10);
+    }
+    world.with(0, Node::resume);
+    world.run_for(40 * SECOND);
+    assert_eq!(world.texts(0), Vec::from_iter((2..24).map(|index| index.to_string())));
+}
+
+#[test]
+fn returning_member_of_the_first_release_gets_the_streams_that_have_left_the_table_early() {
+    let mut world = World::new(3, &small());
+    world.features = |index| if index == 1 { !Features::CUSTODY } else { Features::SUPPORTED };
+    world.members[1].bootstrap = vec![0];
+    world.members[2].bootstrap = vec![0];
+    world.start(0);
+    world.start(1);
+    world.run_for(3 * SECOND);
+    world.with(1, Node::suspend);
+    for number in 0..300 {
+        call(&mut world, 2, &number.to_string());
+    }
+    world.run_for(200 * SECOND);
+    assert!(world.node(0).stats().streams < 100);
+    world.with(1, Node::resume);
+    world.run_for(100 * SECOND);
+    assert_eq!(world.texts(1).len(), 300);
+}
+
+#[test]
+fn archive_drops_old_messages_from_memory_only_once_they_are_on_disk() {
+    let mut world = mesh(3, &small());
+    world.with(0, |node, now| {
+        node.confirm_when_synced(vec![Channels::One(channel("c"))]);
+        node.set_archive(now);
+    });
+    fill(&mut world, 1, "c", "");
+    fill(&mut world, 1, "other", "");
+    assert!(!world.node(0).take_retained().is_empty());
+    world.with(0, |node, now| node.note_synced(now, |_| Sequence::new(50)));
+    world.run_for(HOUR / 2);
+    assert_eq!(retained(&mut world, 0, "c"), 200);
+    world.run_for(3 * HOUR);
+    assert_eq!(retained(&mut world, 0, "c"), 150);
+
+    world.with(0, |node, now| node.note_synced(now, |_| None));
+    world.run_for(3 * HOUR);
+    assert_eq!([retained(&mut world, 0, "c"), retained(&mut world, 0, "other")], [0, 200]);
+    assert_eq!(retained(&mut world, 2, "c"), 200);
+}
+
+#[test]
+fn members_keep_only_the_latest_of_a_groups_old_checkpoints() {
+    let mut world = mesh(2, &small());
+    fill(&mut world, 1, "$groups/g", "progress");
+    fill(&mut world, 1, "jobs", "customer");
+    world.run_for(3 * HOUR);
+    for index in 0..2 {
+        assert_eq!([retained(&mut world, index, "$groups/g"), retained(&mut world, index, "jobs")], [1, 200]);
+    }
+}
