@@ -12,7 +12,7 @@ use super::demands::Demands;
 use super::monitor::Monitor;
 use super::writer::{Commit, Group, Writer};
 use crate::dispatch::Registry;
-use crate::platform::{SleepClock, millis};
+use crate::platform::{OwnThread, SleepClock, millis};
 use crate::types::MeshEvent;
 
 /// Maximum time that a batch is buffered before it is committed to the store. Store maintenance runs at the
@@ -31,6 +31,8 @@ pub(super) struct Committer {
     demands: Arc<Demands>,
     monitor: Arc<Monitor>,
     registry: Arc<Registry>,
+    /// The thread that writes the store. `None` if the store cannot block, or no thread could be started.
+    thread: Option<OwnThread>,
     /// The readings of the monotonic clock and the sleep clock when this task was created. The task passes
     /// the time elapsed since then to the store, including any time for which the machine was suspended.
     began: (StdInstant, SleepClock),
@@ -53,7 +55,9 @@ impl Committer {
         registry: Arc<Registry>,
     ) -> Self {
         let began = (registry.clock().monotonic(), SleepClock::new());
+        let thread = if writer.store().may_block() { OwnThread::spawn("store").ok() } else { None };
         Self {
+            thread,
             writer,
             demands,
             monitor,
@@ -110,7 +114,7 @@ impl Committer {
             }
             store.commit_at(&changes, now)
         };
-        let committed = self.writer.read(commit).await;
+        let committed = self.write(commit).await;
         let committed = committed.inspect_err(|error| self.note_failure(error))?;
         self.note_success(&committed);
         if committed.is_synced {
@@ -123,7 +127,7 @@ impl Committer {
 
     async fn maintain(&mut self) {
         let now = self.now();
-        let result = self.writer.read(move |store| store.maintain(now)).await;
+        let result = self.write(move |store| store.maintain(now)).await;
         if result.is_ok() {
             self.monitor.note_maintained();
         }
@@ -140,6 +144,17 @@ impl Committer {
             self.registry.event(MeshEvent::StoreDamaged { damage });
             self.demands.note_missed();
         }
+    }
+
+    async fn write<T: Send + 'static>(
+        &self,
+        write: impl FnOnce(&Store) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let Some(thread) = &self.thread else { return self.writer.read(write).await };
+        let store = self.writer.store().clone();
+        thread.run(move || write(&store)).await.unwrap_or_else(|error| {
+            Err(StoreError::Io { path: self.writer.store().path().to_owned(), detail: error.to_string() })
+        })
     }
 
     fn note_failure(&mut self, error: &StoreError) {

@@ -25,6 +25,10 @@ use crate::types::Incoming;
 /// recently active half.
 const STREAMS_MAX: usize = 1 << 16;
 
+/// Number of runs, each one epoch of one publisher, whose streams survive an eviction (a guess). The gate evicts the others
+/// whenever the number of streams has doubled, so that the calls of a script do not fill it.
+const RUNS_KEPT: usize = 6144;
+
 /// Maximum number of streams that can be parked (paused until a hole is filled). It equals the core's default
 /// stream limit. At the limit, the gate reports further gaps immediately.
 const PARKED_MAX: usize = 1 << 14;
@@ -38,6 +42,8 @@ const DEFERRED_MAX: usize = 1 << 19;
 #[derive(Debug)]
 pub(super) struct Gate {
     streams: HashMap<StreamId, Track>,
+    /// The number of streams, apart from parked ones, above which idle ones are evicted.
+    evict_above: usize,
     parked: BTreeMap<StreamId, Parked>,
     /// The last sequence of each stream that was put in the subscription's backlog. Items in the backlog
     /// reach the gate later.
@@ -93,6 +99,7 @@ impl Gate {
         let (streams, parked, deferred, changed) = Default::default();
         Self {
             streams,
+            evict_above: 2 * RUNS_KEPT,
             parked,
             deferred,
             room,
@@ -374,7 +381,7 @@ impl Gate {
     }
 
     fn track(&mut self, stream: &StreamId) -> &mut Track {
-        if self.streams.len() > STREAMS_MAX + self.parked.len() {
+        if self.streams.len() > self.evict_above + self.parked.len() {
             self.evict_idle(stream);
         }
         if !self.changed.contains(stream) {
@@ -386,17 +393,38 @@ impl Gate {
     }
 
     fn evict_idle(&mut self, active: &StreamId) {
-        let mut times: Vec<u64> = self.streams.values().map(|track| track.active_ms).collect();
-        let median = *times.select_nth_unstable(self.parked.len() + STREAMS_MAX / 2).1;
+        let mut runs = HashMap::new();
+        for (stream, track) in &self.streams {
+            let active_ms = runs.entry((stream.origin, stream.epoch)).or_default();
+            *active_ms = track.active_ms.max(*active_ms);
+        }
+        let idle_run_ms = newest_beyond(runs.values().copied().collect(), RUNS_KEPT);
+        let mut idle_stream_ms = None;
+        if self.streams.len() > STREAMS_MAX + self.parked.len() {
+            let times = self.streams.values().map(|track| track.active_ms).collect();
+            idle_stream_ms = newest_beyond(times, STREAMS_MAX / 2);
+        }
         let is_idle = |stream: &StreamId, track: &mut Track| {
-            track.active_ms <= median && stream != active && !self.parked.contains_key(stream)
+            // Catch-up is about to collect a position that has changed, unless there is no archive.
+            let is_uncollected = self.parks && self.changed.contains(stream);
+            let is_old_run = runs.get(&(stream.origin, stream.epoch)).copied() <= idle_run_ms;
+            let is_old = (is_old_run && !is_uncollected) || Some(track.active_ms) <= idle_stream_ms;
+            is_old && stream != active && !self.parked.contains_key(stream)
         };
-        for (stream, track) in self.streams.extract_if(is_idle) {
+        let evicted: Vec<_> = self.streams.extract_if(is_idle).collect();
+        for (stream, track) in evicted {
             if self.changed.remove(&stream) {
                 self.forgotten_ms = self.forgotten_ms.max(track.active_ms);
             }
         }
+        self.evict_above = (2 * self.streams.len()).clamp(2 * RUNS_KEPT, STREAMS_MAX);
     }
+}
+
+/// Returns the newest of `times` that is not among the `kept` newest.
+fn newest_beyond(mut times: Vec<u64>, kept: usize) -> Option<u64> {
+    let index = times.len().checked_sub(kept + 1)?;
+    Some(*times.select_nth_unstable(index).1)
 }
 
 #[cfg(test)]
@@ -539,6 +567,23 @@ mod tests {
         assert_eq!(gate.standing(&[(stream(1), seq(10))].into()).read, Cut::new());
         assert_eq!(gate.admit(message(11)), None);
         assert_eq!(gate.standing(&Cut::new()).holes, [(stream(1), seq(10))].into());
+    }
+
+    #[test]
+    fn gate_evicts_the_oldest_runs_but_not_the_many_channels_of_one() {
+        let ticks = std::sync::atomic::AtomicU64::new(0);
+        let tick = move || ticks.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let clock =
+            WallClock::custom(move || std::time::UNIX_EPOCH + std::time::Duration::from_millis(tick()));
+        let mut gate = Gate::new(0, clock);
+        let topic =
+            |number: u64| StreamId { channel: ChannelName::new(&number.to_string()).unwrap(), ..stream(1) };
+        for number in 0..40_000 {
+            assert!(gate.admit_run(&stream(number + 2), seq(1), seq(1)));
+            assert!(gate.admit_run(&topic(number % 15_000), seq(number + 1), seq(number + 1)));
+        }
+        assert!((0..15_000).all(|number| gate.has_position(&topic(number))));
+        assert!(gate.has_position(&stream(40_001)) && !gate.has_position(&stream(2)));
     }
 
     #[test]

@@ -19,7 +19,8 @@ use super::layers::Layer;
 use crate::engine::log::{is_damage, unless_missing};
 use crate::error::Fault;
 
-const CACHE_BYTES: u64 = 16 << 20;
+/// Size of the block cache. It is small, because the operating system caches the same files (a guess).
+const CACHE_BYTES: u64 = 4 << 20;
 const OPEN_TABLES_MAX: usize = 64;
 
 /// Target size of a table file. Small tables keep each compaction short, and keep write amplification low
