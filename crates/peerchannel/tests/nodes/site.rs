@@ -38,6 +38,8 @@ pub(crate) struct Site {
     unplugged: Vec<&'static str>,
     /// The state folder of the script's runs.
     script_home: tempfile::TempDir,
+    /// How far the clock of the script's next run is behind.
+    pub(crate) script_lag: Duration,
 }
 
 impl Site {
@@ -51,6 +53,7 @@ impl Site {
             gateways: BTreeMap::new(),
             unplugged: Vec::new(),
             script_home: tempfile::tempdir().unwrap(),
+            script_lag: Duration::ZERO,
         };
         if access == Access::MemberFiles {
             let owner = site.prepare("owner").member(create_mesh("m", "owner").unwrap()).await.unwrap();
@@ -141,7 +144,10 @@ impl Site {
 
     /// Publishes a message from a process of its own, as a script does. It sets a value if `key` is given.
     pub(crate) async fn publish_once(&mut self, channel: &str, key: Option<&str>, text: &str) {
-        let join = self.join("script").role(peerchannel::Role::Transient);
+        let (instant, time) = self.began;
+        let time = time - self.script_lag;
+        let join = self.join("script").wall_clock(move || time + instant.elapsed());
+        let join = join.role(peerchannel::Role::Transient);
         let mesh = join.state_folder(self.script_home.path()).await.unwrap();
         within(mesh.wait_online()).await.unwrap();
         let channel = mesh.channel(channel);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use peerchannel::{Config, Join, MemberStatus, Mesh, MeshEvent, Role, SimulatedDisk};
+use peerchannel_work::{Consumer, Group};
 use tokio::time::{Instant, sleep};
 
 use super::{ALL, Time, expect, expect_nothing, history, join_via, on};
@@ -63,6 +64,69 @@ async fn reader_that_was_cut_off_gets_the_calls_of_a_script_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn reader_that_returns_gets_from_the_disk_what_the_archive_has_dropped_from_memory() {
+    let mut config = Config::default();
+    config.mesh.max_message = 4096;
+    config.mesh = config.mesh.within(1 << 20);
+    let mut world = World::new();
+    let time = Time::new();
+    let home = tempfile::tempdir().unwrap();
+    let hub = world.join("hub").config(config.clone()).wall_clock(time.clock(0));
+    let hub = hub.store_with(on(&SimulatedDisk::default())).await.unwrap();
+    let laptop = join_via(&hub, world.join("laptop").config(config).wall_clock(time.clock(0))).await;
+    let mut live = laptop.channel("c").subscribe();
+    let mut long_run = laptop.channel("log").subscribe();
+    sleep(Duration::from_secs(5)).await;
+    world.network.silence(laptop.local_address());
+    sleep(Duration::from_secs(60)).await;
+    for number in 0..100 {
+        call(script(&mut world, &hub, Some(home.path())).wall_clock(time.clock(0)), number).await;
+        hub.channel("log").publish(number.to_string()).await.unwrap();
+    }
+    sleep(Duration::from_secs(4500)).await;
+    assert!(hub.stats().await.unwrap().mesh.retained_bytes < 40_000);
+
+    world.network.restore(laptop.local_address());
+    sleep(Duration::from_secs(300)).await;
+    for subscription in [&mut live, &mut long_run] {
+        expect(subscription, 0..100).await;
+        expect_nothing(subscription).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn worker_that_was_cut_off_or_stopped_gets_the_calls_of_a_script_in_order() {
+    let mut world = World::new();
+    let time = Time::new();
+    let home = tempfile::tempdir().unwrap();
+    let hub = world.join("hub").wall_clock(time.clock(0)).store_with(on(&SimulatedDisk::default()));
+    let hub = hub.await.unwrap();
+    let worker = join_via(&hub, world.join("worker").wall_clock(time.clock(0))).await;
+    let mut consumer = Group::new(&worker, "g").channel("c").join().unwrap();
+    sleep(Duration::from_secs(10)).await;
+    world.network.silence(worker.local_address());
+    calls(&mut world, &hub, Some(home.path()), time, 0..12).await;
+    sleep(Duration::from_secs(20)).await;
+    world.network.restore(worker.local_address());
+    expect_jobs(&mut consumer, 0..12).await;
+
+    sleep(Duration::from_secs(10)).await;
+    drop(consumer);
+    worker.leave().await;
+    calls(&mut world, &hub, Some(home.path()), time, 12..24).await;
+    let worker = join_via(&hub, world.join("worker").wall_clock(time.clock(0))).await;
+    expect_jobs(&mut Group::new(&worker, "g").channel("c").join().unwrap(), 12..24).await;
+}
+
+async fn expect_jobs(consumer: &mut Consumer, numbers: Range<u32>) {
+    for number in numbers {
+        let job = within(consumer.next_job()).await.unwrap();
+        assert_eq!(job.text(), number.to_string());
+        job.ack();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn reader_behind_a_gateway_that_was_cut_off_gets_the_calls_in_order() {
     for outage_seconds in [5, 20, 90] {
         let (mut world, time, home) = (World::new(), Time::new(), tempfile::tempdir().unwrap());
@@ -101,6 +165,34 @@ async fn history_and_cursor_yield_the_calls_of_a_script_in_order_although_its_cl
             let mut rest = history(&reader, "c", peerchannel::History::From(cursor)).await;
             expect(&mut rest, 8..16).await;
             expect_nothing(&mut rest).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn last_messages_are_the_last_calls_although_the_clock_has_gone_back() {
+    const YEAR: i64 = 365 * 24 * 3600;
+    // The clock was ahead and is corrected, or was right and is now behind.
+    for (has_archive, before, after) in
+        [(true, YEAR, 0), (false, YEAR, 0), (true, 0, -YEAR), (false, 0, -YEAR)]
+    {
+        println!("archive {has_archive}, clock {before} and then {after}");
+        let mut world = World::new();
+        let time = Time::new();
+        let home = tempfile::tempdir().unwrap();
+        let hub = world.join("hub").wall_clock(time.clock(0));
+        let hub = if has_archive { hub.store_with(on(&SimulatedDisk::default())) } else { hub };
+        let hub = hub.role(Role::Custodian).await.unwrap();
+        for number in 0..12 {
+            let ahead = if number < 5 { before } else { after };
+            call(script(&mut world, &hub, Some(home.path())).wall_clock(time.clock(ahead)), number).await;
+            sleep(Duration::from_secs(40)).await;
+        }
+        let reader = join_via(&hub, world.join("reader").wall_clock(time.clock(0))).await;
+        for count in [1, 3, 9] {
+            let mut last = history(&reader, "c", peerchannel::History::Last(count)).await;
+            expect(&mut last, 12 - count..12).await;
+            expect_nothing(&mut last).await;
         }
     }
 }

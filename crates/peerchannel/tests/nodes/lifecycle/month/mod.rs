@@ -2,7 +2,8 @@
 //!
 //! Three servers restart, crash, fill their disks and are replaced. A laptop is away for seconds to days, and a kiosk
 //! reaches only one server. A power cut stops all but the laptop. A desk reads with a cursor, and has a right taken and
-//! given back. Of four consecutive seeds, two have archives, and two have member files.
+//! given back. A script's clock jumps back and forth between its calls. Of four consecutive seeds, two have archives, and two
+//! have member files.
 //!
 //! The mesh gets time to recover after each failure. The oracle follows the copies of each message, and requires that
 //! every reader gets every message that has one, once and in order, and reports a loss only if it lacks another.
@@ -75,6 +76,8 @@ struct Desk {
 struct Month {
     site: Site,
     random: ChaCha8Rng,
+    /// Draws how far the script's clock is behind.
+    lags: ChaCha8Rng,
     ledger: Ledger,
     /// In the order of [`MACHINES`].
     processes: Vec<Process>,
@@ -109,6 +112,7 @@ impl Month {
         let mut month = Self {
             site: Site::new(access).await,
             random: ChaCha8Rng::seed_from_u64(seed),
+            lags: ChaCha8Rng::seed_from_u64(!seed),
             ledger: Ledger::default(),
             processes: Vec::new(),
             disks: (0..archives).map(|_| SimulatedDisk::default()).collect(),
@@ -279,6 +283,8 @@ impl Month {
         let key =
             *[None, None, Some("inlet"), Some("outlet"), Some("drain")].choose(&mut self.random).unwrap();
         let (channel, text) = self.ledger.add(key, &self.connected());
+        // Without an archive, a cursor allows for clocks that differ by a minute.
+        self.site.script_lag = Duration::from_secs(self.lags.random_range(0..50));
         self.site.publish_once(channel, key, &text).await;
         self.ledger.note_call(text);
     }
