@@ -72,7 +72,8 @@ usage: cargo xtask COMMAND
                                  durable publish and replay beside NATS JetStream (needs nats-server),
                                  or the message store beside fjall
   bench cursor [--quick]         the size and the cost of a cursor after a million publishers
-  bench memory [--quick]         the memory of long-running members after 80,000 one-shot publishers
+  bench memory [--quick|--calls N] [--one-identity]
+                                 the memory and the costs of a mesh after 100,000 one-shot publishers
   bench lines [ROW...] [--sweep] [--only SYSTEM,...]
                                  throughput and fairness on slow lines, beside zenoh and NATS (needs
                                  iproute2 and nats-server); --check as above

@@ -144,6 +144,7 @@ struct Host {
     received: VecDeque<(SocketAddr, Vec<u8>)>,
     waker: Option<Waker>,
     sent: Traffic,
+    received_bytes: u64,
     uplink: Line,
     downlink: Line,
 }
@@ -213,6 +214,12 @@ impl Network {
     #[must_use]
     pub fn sent(&self, address: SocketAddr) -> Traffic {
         self.shared.state().hosts.get(&address).map(|host| host.sent.clone()).unwrap_or_default()
+    }
+
+    /// Returns the bytes that have reached the sockets at an address so far, headers included.
+    #[must_use]
+    pub fn received_bytes(&self, address: SocketAddr) -> u64 {
+        self.shared.state().hosts.get(&address).map_or(0, |host| host.received_bytes)
     }
 
     /// Drops all datagrams from and to an address, including those in flight. This simulates a crashed
@@ -336,6 +343,7 @@ impl Shared {
                 }
                 continue;
             }
+            host.received_bytes += datagram.bytes.len() as u64 + crate::traffic::HEADERS;
             if host.received.len() < RECEIVED_MAX {
                 host.received.push_back((from, datagram.bytes));
             }

@@ -251,6 +251,18 @@ impl Host {
         Err("network namespaces need Linux".into())
     }
 
+    /// Returns the bytes that this host has sent and received, with Ethernet headers.
+    fn traffic(&self) -> Result<u64, String> {
+        let path = PathBuf::from(format!("/proc/{}/net/dev", self.pid()));
+        let table = fs::read_to_string(&path).map_err(at(&path))?;
+        let row = table.lines().find_map(|line| line.trim_start().strip_prefix("eth0:")).unwrap_or_default();
+        let counters: Vec<u64> = row.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+        match counters[..] {
+            [received, _, _, _, _, _, _, _, sent, ..] => Ok(received + sent),
+            _ => Err(format!("{} has no counters of eth0", path.display())),
+        }
+    }
+
     pub(super) fn pid(&self) -> u32 {
         self.0.0.id()
     }

@@ -55,12 +55,15 @@ pub(super) fn compare(calls: usize, binary: &Path, [server, client]: &[Host; 2])
     let lines = |path: &Path| fs::read_to_string(path).map(|text| text.lines().count()).map_err(at(path));
 
     let (mut ours, mut theirs) = (Figures::default(), Figures::default());
+    let mut bytes = 0;
     let first = client.enter(|| {
         wait_until("the broker listens", || TcpStream::connect((SERVER_IP, BROKER_PORT)).is_ok())?;
         call(&mut members)?;
         let (at_start, (first, _)) = (lines(&log)?, call(&mut publish)?);
         for _ in 0..calls {
+            let before = client.traffic()?;
             let (time, stderr) = call(&mut publish)?;
+            bytes += client.traffic()? - before;
             ours.times.push(time);
             ours.not_silent += usize::from(!stderr.is_empty());
             theirs.times.push(call(&mut rival)?.0);
@@ -76,14 +79,16 @@ pub(super) fn compare(calls: usize, binary: &Path, [server, client]: &[Host; 2])
         [first, median, maximum, rival].map(|time| time.as_secs_f64() * 1e3);
     println!();
     println!(
-        "| Command | Calls | Not silent | Member's notes | First call, ms | Median, ms | Maximum, ms \
+        "| Command | Calls | Not silent | Member's notes | Bytes | First call, ms | Median, ms | Maximum, ms \
          | `mosquitto_pub -q 1`, median, ms | Ratio (target) |"
     );
-    println!("|---|---:|---:|---:|---:|---:|---:|---:|---|");
+    println!("|---|---:|---:|---:|---:|---:|---:|---:|---:|---|");
     println!(
-        "| `publish --password-file` | {calls} | {} | {} | {first:.0} | {median:.1} | {maximum:.1} | {rival:.1} \
+        "| `publish --password-file` | {calls} | {} | {} | {} | {first:.0} | {median:.1} | {maximum:.1} | {rival:.1} \
          | {ratio:.2} (<= {RATIO_MAX}) |",
-        ours.not_silent, ours.member_notes
+        ours.not_silent,
+        ours.member_notes,
+        bytes / calls as u64
     );
     Ok(ratio <= RATIO_MAX && ours.not_silent == 0 && ours.member_notes == 0)
 }
