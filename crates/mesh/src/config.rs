@@ -72,7 +72,7 @@ pub struct Config {
     pub standalone: bool,
     /// Bytes of messages retained to serve other members, shared fairly among the origins. Default 64 MiB.
     ///
-    /// The node remembers one departed publisher, with its messages, for each 5 KiB of it, and at least 1,024.
+    /// The node remembers one departed publisher, with its messages, for each 8 KiB of it, and at least 1,024.
     pub retention_bytes: usize,
     /// Maximum bytes of out-of-order messages that the node buffers. Default 16 MiB. The value must be at
     /// least `max_message`. When the buffer is full, the node drops the latest messages and later requests
@@ -255,9 +255,9 @@ const TIME_MIN: Duration = Duration::from_millis(100);
 const ACTIVE_CHANNELS_DEFAULT: usize = 16_384;
 
 /// Returns the number of ended runs, each one epoch of one publisher, that a node with `retention_bytes` remembers. With
-/// one small message each, they take about a third of that many bytes.
+/// one small message each, they take about a fifth of that many bytes.
 pub(crate) fn ended_runs_max(retention_bytes: usize) -> usize {
-    (retention_bytes / 5120).max(1024)
+    (retention_bytes / 8192).max(1024)
 }
 
 /// Upper limit of `retention_bytes` and of `hold_back_bytes`. It is 16 GiB, or 1 GiB on a 32-bit target so

@@ -5,11 +5,21 @@ use std::collections::BTreeSet;
 
 use peerchannel_wire::{Epoch, NodeId};
 
+use crate::time::Time;
+
+/// When a run has ended. The earliest is evicted first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum End {
+    /// This node has only copied the run, which its publisher dates in ms since 1970.
+    Copied(u64),
+    /// This node has followed the run until this time.
+    Followed(Time),
+}
+
 /// A bounded set of runs, each of which is one epoch of one publisher.
 #[derive(Debug)]
 pub(super) struct EndedRuns {
-    /// By the time at which they ended, in ms since 1970.
-    runs: BTreeSet<(u64, NodeId, Epoch)>,
+    runs: BTreeSet<(End, NodeId, Epoch)>,
     limit: usize,
 }
 
@@ -19,8 +29,8 @@ impl EndedRuns {
     }
 
     /// Adds a run, and returns the oldest one if there are now too many.
-    pub(super) fn insert(&mut self, origin: NodeId, epoch: Epoch, ended_ms: u64) -> Option<(NodeId, Epoch)> {
-        self.runs.insert((ended_ms, origin, epoch));
+    pub(super) fn insert(&mut self, origin: NodeId, epoch: Epoch, end: End) -> Option<(NodeId, Epoch)> {
+        self.runs.insert((end, origin, epoch));
         if self.runs.len() <= self.limit {
             return None;
         }

@@ -36,6 +36,7 @@ use peerchannel_wire::{
 pub(crate) use self::deferred::Proof;
 pub use self::deferred::VerifyFn;
 use self::deferred::{VERIFY_COST, Validity, Verifier};
+pub(crate) use self::ended::End;
 use self::ended::EndedRuns;
 use self::eviction_times::EvictionTimes;
 use self::expendable::Expendable;
@@ -174,7 +175,7 @@ impl Store {
     /// Records that the batches which the driver has collected are on disk, except those after the given positions.
     pub(crate) fn note_synced<'a>(&mut self, unsynced: impl Iterator<Item = (&'a StreamId, Sequence)>) {
         let oldest = |(stream, position): (&StreamId, Sequence)| {
-            self.rings.get(stream)?.starting_at(position.next()).map(|entry| entry.age).next()
+            self.rings.get(stream)?.starting_at(position.next()).map(|entry| entry.age).min()
         };
         let synced_before = unsynced.filter_map(oldest).fold(self.collected, u64::min);
         self.expendable.set_synced_before(synced_before);
@@ -422,24 +423,31 @@ impl Store {
     }
 
     /// Records that this node does not follow a stream any more, or never did. Its state then counts against the budget,
-    /// and the oldest such run is evicted if there are too many.
-    pub(crate) fn note_ended(&mut self, stream: &StreamId, ended_ms: u64) {
+    /// and the oldest such run is evicted if there are too many, except for the streams that are `followed` again.
+    pub(crate) fn note_ended(&mut self, stream: &StreamId, end: End, followed: impl Fn(&StreamId) -> bool) {
         if self.rings.get(stream).is_none_or(|ring| ring.has_ended) {
             return;
         }
         let is_new_run = self.ended_streams(stream.origin, stream.epoch).next().is_none();
-        if let Some(ring) = self.rings.get_mut(stream) {
-            ring.has_ended = true;
-            let overhead = ring.overhead();
-            self.count(stream.origin, overhead, 0);
-        }
-        if is_new_run && let Some((origin, epoch)) = self.ended.insert(stream.origin, stream.epoch, ended_ms)
-        {
+        self.set_ended(stream, true);
+        if is_new_run && let Some((origin, epoch)) = self.ended.insert(stream.origin, stream.epoch, end) {
             for oldest in self.ended_streams(origin, epoch).cloned().collect::<Vec<_>>() {
-                self.forget(&oldest);
+                if followed(&oldest) {
+                    self.set_ended(&oldest, false);
+                } else {
+                    self.forget(&oldest);
+                }
             }
         }
         self.shrink();
+    }
+
+    fn set_ended(&mut self, stream: &StreamId, has_ended: bool) {
+        let Some(ring) = self.rings.get_mut(stream) else { return };
+        let before = ring.overhead();
+        ring.has_ended = has_ended;
+        let after = ring.overhead();
+        self.count(stream.origin, after, before);
     }
 
     fn ended_streams(&self, origin: NodeId, epoch: Epoch) -> impl Iterator<Item = &StreamId> {
@@ -456,19 +464,17 @@ impl Store {
         {
             let Some(ring) = self.rings.get_mut(&stream) else { continue };
             let needed = needed_from(&stream).into_iter().chain(self.awaited.get(&stream).copied()).min();
-            let mut dropped = Vec::new();
+            let front = ring.first_age();
             let mut has_more = false;
-            for Entry { age, retained: Retained { batch, .. }, .. } in ring.iter() {
+            let bytes = ring.retain(|Entry { age, retained: Retained { batch, .. }, .. }| {
                 if *age >= before || needed.is_some_and(|needed| batch.last() >= needed) {
                     has_more = true;
-                } else if !batch.keys().any(|(sequence, _)| self.values.get(&stream, sequence).is_some()) {
-                    dropped.push(batch.first());
+                    return true;
                 }
-            }
+                batch.keys().any(|(sequence, _)| self.values.get(&stream, sequence).is_some())
+            });
             ring.is_queued = has_more && self.expendable.queue(&stream);
-            for first in dropped {
-                self.remove(&stream, first);
-            }
+            self.note_removed(&stream, front, bytes);
         }
     }
 
@@ -591,12 +597,16 @@ impl Store {
     fn remove(&mut self, stream: &StreamId, first: Sequence) {
         let Some(ring) = self.rings.get_mut(stream) else { return };
         let before = ring.first_age();
-        let Some(retained) = ring.remove(first) else { return };
-        let after = ring.first_age();
-        let mut bytes = retained.cost();
+        if let Some(retained) = ring.remove(first) {
+            self.note_removed(stream, before, retained.cost());
+        }
+    }
+
+    /// Updates the indices after `bytes` were removed from a ring whose first age was `before`, and removes an empty ring.
+    fn note_removed(&mut self, stream: &StreamId, before: Option<u64>, mut bytes: usize) {
+        let after = self.rings.get(stream).and_then(Ring::first_age);
         if after.is_none() {
-            bytes += ring.overhead();
-            self.rings.remove(stream);
+            bytes += self.rings.remove(stream).map_or(0, |ring| ring.overhead());
         }
         self.move_front(stream, before, after);
         self.count(stream.origin, 0, bytes);
@@ -742,6 +752,34 @@ mod tests {
         let busy = store.origins[&stream(0).origin];
         assert!((35_000..40_000).contains(&busy), "{busy} bytes");
         assert!(store.find(&stream(0), seq(1000)).is_some() && store.origins.len() > 40);
+    }
+
+    #[test]
+    fn unsynced_batch_stays_although_it_arrived_before_an_earlier_one() {
+        let mut store = Store::new(10_000);
+        store.set_archived(vec![Channels::All]);
+        [1, 3, 2].into_iter().for_each(|first| store.keep(&stream(1), retained(first, &[1000])));
+        store.take_journal();
+        store.note_synced([(&stream(1), seq(1))].into_iter());
+        for hours in 0..4 {
+            store.drop_expendable(Time::ZERO + std::time::Duration::from_hours(hours), |_| None);
+        }
+        assert_eq!(store.whole_span(&stream(1)), Some((seq(2), seq(3))));
+    }
+
+    #[test]
+    fn copied_runs_are_evicted_first_unless_they_are_followed_again() {
+        let mut store = Store::new(4 << 20);
+        let run = |epoch| StreamId { epoch: Epoch::new(epoch).unwrap(), ..stream(1) };
+        for epoch in 1..=1026 {
+            let end = if epoch <= 1024 { End::Copied(u64::MAX) } else { End::Followed(Time::ZERO) };
+            store.keep(&run(epoch), retained(1, &[1]));
+            store.note_ended(&run(epoch), end, |stream| *stream == run(1));
+        }
+        let is_retained = [1, 2, 3, 1026].map(|epoch| store.peek(&run(epoch), seq(1)).is_some());
+        assert_eq!(is_retained, [true, false, true, true]);
+        store.trim(0);
+        assert_eq!(store.bytes(), 0);
     }
 
     #[test]

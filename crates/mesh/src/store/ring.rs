@@ -61,11 +61,25 @@ impl Ring {
         self.get(first)?;
         let entry = self.entries.remove(self.count_before(first))?;
         self.messages -= entry.retained.batch.count() as u64;
-        if self.entries.len() < self.entries.capacity() / 3 {
-            self.entries.shrink_to(2 * self.entries.len());
-        }
+        self.release_capacity();
         self.update_newest();
         Some(entry.retained)
+    }
+
+    /// Removes the batches for which `keep` returns `false`, and returns their cost.
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(&Entry) -> bool) -> usize {
+        let mut bytes = 0;
+        self.entries.retain(|entry| {
+            let is_kept = keep(entry);
+            if !is_kept {
+                self.messages -= entry.retained.batch.count() as u64;
+                bytes += entry.retained.cost();
+            }
+            is_kept
+        });
+        self.release_capacity();
+        self.update_newest();
+        bytes
     }
 
     /// Returns the batch that begins with the message `first`.
@@ -125,6 +139,12 @@ impl Ring {
             return self.entries.len();
         }
         self.entries.partition_point(|entry| entry.first < first)
+    }
+
+    fn release_capacity(&mut self) {
+        if self.entries.len() < self.entries.capacity() / 3 {
+            self.entries.shrink_to(2 * self.entries.len());
+        }
     }
 
     fn update_newest(&mut self) {

@@ -5,7 +5,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use peerchannel_wire::{Attributes, Batch, ChannelName, Channels, Listed, NodeId, Sequence, StreamId};
+use peerchannel_wire::{
+    Attributes, Batch, ChannelName, Channels, Listed, NodeId, Predecessor, Sequence, StreamId,
+};
 
 use super::Store;
 use super::ring::Ring;
@@ -27,9 +29,20 @@ impl<'a> Retention<'a> {
 
     /// Iterates over the streams of `channels` in id order, starting after `after`.
     pub fn streams(self, channels: &Channels, after: Option<&StreamId>) -> impl Iterator<Item = Listed> {
+        self.streams_since(channels, after, 0)
+    }
+
+    /// Like [`streams`](Self::streams), without those whose last batch was published before `since_ms`, in ms since 1970.
+    pub fn streams_since(
+        self,
+        channels: &Channels,
+        after: Option<&StreamId>,
+        since_ms: u64,
+    ) -> impl Iterator<Item = Listed> {
         let rings =
             self.store.rings.between(after, None).skip_while(move |(stream, _)| Some(*stream) == after);
-        rings.filter(|(stream, _)| channels.contains(&stream.channel)).map(|(stream, ring)| {
+        let recent = rings.filter(move |(_, ring)| ring.newest_ms() >= since_ms);
+        recent.filter(|(stream, _)| channels.contains(&stream.channel)).map(|(stream, ring)| {
             let mut listed = Listed::new(stream.clone());
             ring.iter().for_each(|entry| listed.add(&entry.retained.batch));
             listed
@@ -57,6 +70,12 @@ impl<'a> Retention<'a> {
     #[must_use]
     pub fn attributes(self, stream: &StreamId, sequence: Sequence) -> Option<Attributes> {
         Some(self.store.peek(stream, sequence)?.batch.attributes(sequence))
+    }
+
+    /// Returns the predecessor that a stream's first batch names, if that is retained. This verifies no signature.
+    #[must_use]
+    pub fn predecessor(self, stream: &StreamId) -> Option<Predecessor> {
+        self.store.peek(stream, Sequence::ZERO.next())?.batch.predecessor()
     }
 
     /// Iterates over the latest values of `channels` in (channel, key) order, starting after `after`. Each

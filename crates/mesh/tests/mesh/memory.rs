@@ -115,7 +115,7 @@ fn retention_accounts_for_the_memory_it_uses() {
     assert!(used / STREAMS < 1536);
 
     let before = resident_bytes();
-    let stage = aged(13_000);
+    let stage = aged(8000);
     let ratio = resident_bytes().saturating_sub(before) as f64 / stage.node.stats().retained_bytes as f64;
     println!("ended runs: resident / accounted = {ratio:.2}");
     assert!(ratio < 1.3);

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{Batch, Route, Sequence, StreamId, StreamRange};
+use peerchannel_wire::{Batch, Extension, Route, Sequence, StreamId, StreamRange};
 
 use super::slow_parent::supplier;
 use super::{LossRecovery, RecoveryParts};
@@ -114,6 +114,16 @@ impl LossRecovery {
             env.membership.certification(env.cx, stream)
         {
             return; // this node would not accept the messages
+        }
+        if parts.streams.may_be_forgotten(env.cx, env.membership, stream)
+            && env
+                .links
+                .get(from)
+                .is_some_and(|link| link.peer != stream.origin && link.status.joined().is_some())
+        {
+            // Only its age tells whether the stream is new.
+            env.links.send_extension(env.cx, from, &Extension::TimelineRequest(stream.clone()));
+            return;
         }
         match parts.streams.follow(stream, Sequence::ZERO, Evidence::Advertised, now) {
             Ok(inbound) => {

@@ -109,7 +109,10 @@ impl PullWindow {
         self.swept = now;
         let mut open = std::mem::take(&mut self.open);
         open.retain(|stream, pulled| {
-            let is_missed = streams.get(stream).is_some_and(|inbound| inbound.repair().is_some());
+            // A stream that waits for an earlier run holds back what has arrived.
+            let is_missed = streams.get(stream).is_some_and(|inbound| {
+                inbound.repair().is_some() && !inbound.has_all(inbound.contiguous(), inbound.known_through())
+            });
             if !is_missed {
                 (self.progress, self.answered) = (now, self.answered.max(*pulled));
             }

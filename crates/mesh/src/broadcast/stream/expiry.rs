@@ -10,6 +10,7 @@ use super::table::StreamTable;
 use crate::broadcast::env::Env;
 use crate::context::{Context, Moment, Timeline, Timer};
 use crate::membership::{Membership, TOMBSTONE_LIFETIME};
+use crate::store::End;
 use crate::time::Time;
 
 /// Time for which a stream stays in the table after its last message, if the publisher has left or rejoined (a guess).
@@ -62,7 +63,7 @@ impl StreamTable {
             }
             if over {
                 self.retire(&stream);
-                env.store.note_ended(&stream, env.cx.wall_ms(now));
+                env.store.note_ended(&stream, End::Followed(now), |other| self.get(other).is_some());
             } else {
                 self.make_dormant(&stream);
             }
@@ -123,7 +124,7 @@ impl StreamTable {
     ) -> Option<Duration> {
         let crowded = self.len() > env.cx.config.streams_max / 2;
         if inbound.over || stream.origin == env.cx.me.node {
-            // A stream stays while it lacks messages, or while this node may have their only copy.
+            // A stream stays while it lacks messages, or while this node offers it because digests omit it.
             let is_surplus = ended_count > ENDED_MAX && inbound.is_idle() && self.selection.includes(stream);
             let lifetime =
                 if crowded || is_surplus { ENDED_STREAM_LIFETIME_CROWDED } else { ENDED_STREAM_LIFETIME };
@@ -145,12 +146,22 @@ impl StreamTable {
     /// Returns whether a timeline has messages as old as those of a stream that this node has forgotten. If not, the stream
     /// is none of those, however long ago its epoch began.
     pub(crate) fn reaches_evicted(&self, now: Time, timeline: &Timeline) -> bool {
-        let Some(evicted) = self.evicted else { return false };
-        let age = Moment::at(now).since(evicted);
-        // A neighbor may have received the messages later, and each hop deducts from their age for clock drift.
-        let margin = COMPARED_AFTER_END + age / 100;
-        timeline.before(Moment::at(now).minus(age.saturating_sub(margin))) > Sequence::ZERO
+        self.evicted.is_some_and(|evicted| timeline.before(with_margin(now, evicted)) > Sequence::ZERO)
     }
+
+    /// Returns whether a stream is in the table, or has left it early.
+    pub(crate) fn is_recent(&self, cx: &Context, now: Time, stream: &StreamId) -> bool {
+        let since = Moment::at(now).minus(ENDED_STREAM_LIFETIME);
+        self.get(stream).is_some()
+            || self.timeline_of(cx, stream).is_some_and(|(_, it)| it.newest() > Some(since))
+    }
+}
+
+/// Returns the latest time at which another node may date a message that one node dates at `moment`. It may have received
+/// the message later, and each hop deducts from its age for clock drift.
+pub(crate) fn with_margin(now: Time, moment: Moment) -> Moment {
+    let age = Moment::at(now).since(moment);
+    Moment::at(now).minus(age.saturating_sub(COMPARED_AFTER_END + age / 100))
 }
 
 /// Returns whether a stream has ended, because its publisher has left, has failed or has rejoined in a later

@@ -25,7 +25,7 @@ mod table;
 
 pub(crate) use self::delivery::{BatchArrival, Inserted};
 pub(crate) use self::expiry::{
-    ENDED_STREAM_LIFETIME, ENDED_STREAM_LIFETIME_CROWDED, has_ended, is_active, is_verifiable,
+    ENDED_STREAM_LIFETIME, ENDED_STREAM_LIFETIME_CROWDED, has_ended, is_active, is_verifiable, with_margin,
 };
 pub(crate) use self::flow::Flow;
 pub(crate) use self::inbound::Inbound;

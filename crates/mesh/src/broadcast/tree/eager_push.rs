@@ -12,7 +12,7 @@ use super::Plumtree;
 use super::state::TreeState;
 use crate::broadcast::chunked::{ChunkTransfers, is_sent_in_chunks};
 use crate::broadcast::env::Env;
-use crate::broadcast::stream::{ENDED_STREAM_LIFETIME_CROWDED, StreamTable};
+use crate::broadcast::stream::{ENDED_STREAM_LIFETIME_CROWDED, StreamTable, has_ended, with_margin};
 use crate::context::{Context, MessageId, Moment};
 use crate::input::LinkId;
 use crate::links::{Level, Link, Links};
@@ -45,7 +45,7 @@ impl Plumtree {
         if self.uses_fallback_push(env, now, flood) {
             eager.extend(self.take_fallback_peers(env, flood, &mut lazy));
         }
-        omit_later_joiners(env, streams, now, flood, &mut eager);
+        omit_those_without_position(env, streams, now, flood, &mut eager);
         for id in eager {
             self.eager_push(env, chunks, now, id, flood);
         }
@@ -304,12 +304,12 @@ fn is_edge(
     }
 }
 
-/// Removes from `links` the neighbors that joined after a batch was published.
+/// Removes from `links` the neighbors that joined after a batch was published, or that have forgotten streams of its age.
 ///
 /// This matters when this node forwards an old batch that it has just recovered. A neighbor that joined later
 /// should treat that batch as history. But if its baseline omitted the stream, it would deliver the batch as
-/// new.
-fn omit_later_joiners(
+/// new. One that has forgotten the stream would deliver it again.
+fn omit_those_without_position(
     env: &Env<'_>,
     streams: &StreamTable,
     now: Time,
@@ -318,6 +318,11 @@ fn omit_later_joiners(
 ) {
     let predates = |moment| flood.batch.last() <= streams.last_before(&flood.stream, moment);
     if !links.is_empty() && predates(Moment::at(now).minus(ENDED_STREAM_LIFETIME_CROWDED / 2)) {
-        links.retain(|id| !env.links.get(*id).and_then(|link| link.status.joined()).is_some_and(predates));
+        let is_ended = has_ended(env.cx, env.membership, &flood.stream);
+        let lacks_position = |link: &Link| {
+            let forgotten = link.status.forgotten().filter(|_| is_ended).map(|at| with_margin(now, at));
+            link.status.joined().max(forgotten).is_some_and(predates)
+        };
+        links.retain(|id| !env.links.get(*id).is_some_and(lacks_position));
     }
 }

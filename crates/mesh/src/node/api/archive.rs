@@ -14,7 +14,7 @@ use crate::context::Moment;
 use crate::node::Node;
 use crate::policy::{FilterView, Origination, Verdict};
 use crate::publish::publish_env;
-use crate::store::{Retained, Retention, VerifyFn};
+use crate::store::{End, Retained, Retention, VerifyFn};
 use crate::time::Time;
 
 impl Node {
@@ -40,8 +40,9 @@ impl Node {
     /// filters to it.
     pub fn retain(&mut self, logged: &LoggedBatch) {
         self.store.keep(&logged.stream, replayed(logged));
-        if !self.broadcast.streams().follows(&self.cx, &logged.stream) {
-            self.store.note_ended(&logged.stream, logged.batch.published_ms());
+        let followed = |stream: &StreamId| self.broadcast.streams().follows(&self.cx, stream);
+        if !followed(&logged.stream) {
+            self.store.note_ended(&logged.stream, End::Copied(logged.batch.published_ms()), followed);
         }
     }
 

@@ -28,6 +28,7 @@ use self::backfill::Backfills;
 use self::role::RoleState;
 use self::search::{ReplyRoutes, Retry};
 use self::unsynced::Unsynced;
+use crate::store::Store;
 
 /// This node's custody state.
 #[derive(Debug, Default)]
@@ -49,9 +50,10 @@ impl Custody {
     }
 
     /// Drops custody of each stream for which `followed` returns `false`.
-    fn retain(&mut self, followed: impl Fn(&StreamId) -> bool) {
+    fn retain(&mut self, followed: impl Fn(&StreamId) -> bool, store: &Store) {
         self.held.retain(|stream, _| followed(stream));
-        self.unsynced.retain(&followed);
+        // Retention must not take a batch for written while it has the only copy.
+        self.unsynced.retain(|stream| followed(stream) || store.next_after(stream, Sequence::ZERO).is_some());
         self.backfills.retain(followed);
     }
 

@@ -278,13 +278,17 @@ impl Publisher {
         if env.cx.is_own(range.stream()) {
             return env.broadcast.acked_by(link.id, &range.stream().channel) >= range.last();
         }
-        env.broadcast.streams().get(range.stream()).is_some_and(|inbound| {
-            // An ended stream drops out of the digests. If the link was up for the whole time that the stream
-            // was still listed, both ends have compared their positions.
-            let compared =
-                link.since <= inbound.progress() && now.since(inbound.progress()) >= COMPARED_AFTER_END;
-            compared || inbound.sources().has(link.id, range.last())
-        })
+        // An ended stream drops out of the digests. If the link was up for the whole time that the stream
+        // was still listed, both ends have compared their positions.
+        let streams = env.broadcast.streams();
+        let Some(inbound) = streams.get(range.stream()) else {
+            let newest =
+                streams.timeline_of(env.cx, range.stream()).and_then(|(_, timeline)| timeline.newest());
+            return newest >= Some(Moment::at(link.since));
+        };
+        let compared =
+            link.since <= inbound.progress() && now.since(inbound.progress()) >= COMPARED_AFTER_END;
+        compared || inbound.sources().has(link.id, range.last())
     }
 
     pub(crate) fn on_custody_request(
@@ -407,10 +411,11 @@ impl Publisher {
     }
 
     /// Drops custody of the streams that this node no longer tracks.
-    pub(crate) fn forget_custody(&mut self, env: &Env<'_>) {
-        self.custody.retain(|stream| {
-            stream.origin == env.cx.me.node || env.broadcast.streams().get(stream).is_some()
-        });
+    pub(crate) fn forget_custody(&mut self, env: &Env<'_>, now: Time) {
+        let followed = |stream: &StreamId| {
+            stream.origin == env.cx.me.node || env.broadcast.streams().is_recent(env.cx, now, stream)
+        };
+        self.custody.retain(followed, env.store);
     }
 
     /// Records the progress of fetching a stream's skipped messages from a leaving custodian. Called after

@@ -77,6 +77,43 @@ fn only_the_newest_runs_are_remembered_and_a_member_that_missed_the_others_is_to
 }
 
 #[test]
+fn member_does_not_get_the_runs_that_it_has_forgotten_again_from_one_that_catches_up() {
+    let mut forgetful = Config::default();
+    forgetful.streams_max = 16;
+    let mut world = mesh(2, &Config::default());
+    world.add(&forgetful, vec![0, 1]);
+    world.start(2);
+    world.run_for(5 * SECOND);
+    world.with(1, Node::suspend);
+    for index in 3..30 {
+        world.add(&Config::default(), vec![0]);
+        call(&mut world, index, &index.to_string());
+        world.run_for(HOUR + HOUR / 10);
+    }
+    world.with(1, Node::resume);
+    world.run_for(200 * SECOND);
+    for index in 1..=2 {
+        assert_eq!(world.texts(index).len(), 27, "member {index}");
+    }
+}
+
+#[test]
+fn custodian_hands_off_the_streams_that_have_left_the_table_early() {
+    let mut world = mesh(2, &small());
+    world.with(1, Node::suspend);
+    world.add(&small(), vec![0]);
+    for number in 0..300 {
+        call(&mut world, 2, &number.to_string());
+    }
+    world.run_for(200 * SECOND);
+    world.with(1, Node::resume);
+    world.run_until(SECOND, "a link", |world| world.linked(0, 1));
+    world.with(0, Node::leave);
+    world.run_for(100 * SECOND);
+    assert_eq!(retained(&mut world, 1, "c"), 300);
+}
+
+#[test]
 fn returning_member_gets_a_new_stream_whose_epoch_is_older_than_the_forgotten_ones() {
     let mut config = Config::default();
     config.streams_max = 16;
