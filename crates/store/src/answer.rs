@@ -229,7 +229,12 @@ impl Selection {
         query: &ReplayQuery,
         after: Option<&StreamId>,
     ) -> Result<Page<Listed, StreamId>, StoreError> {
-        let Self::Scanned(streams, _) = self else { return log.streams(query, after) };
+        let streams = match (self, query.window) {
+            (Self::Scanned(streams, _), _) => streams,
+            (Self::Windowed, Window::Since(ms)) => return log.streams_since(query, after, ms),
+            (Self::Windowed, Window::Last(0)) => return Ok(Page { items: Vec::new(), next: None }),
+            (Self::Windowed | Self::All, _) => return log.streams(query, after),
+        };
         let rest = &streams[streams.partition_point(|scanned| Some(&scanned.listed.stream) <= after)..];
         let items: Vec<_> = rest.iter().take(PAGE_ENTRIES).map(|scanned| scanned.listed.clone()).collect();
         let next = items.last().filter(|_| rest.len() > PAGE_ENTRIES).map(|listed| listed.stream.clone());

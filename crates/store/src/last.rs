@@ -16,6 +16,9 @@ use crate::runs::{Run, Runs};
 /// Tracking this number of streams takes 8 MiB of memory.
 const CANDIDATES_MAX: usize = 1 << 16;
 
+/// Maximum number of predecessors that the search follows, which take about 12 MiB. Further runs rank by their clocks.
+const LINKS_MAX: usize = 1 << 16;
+
 /// Time in ms by which a log may store a run before the one that it follows, as while it catches up (a guess).
 const REORDERING_MS: u64 = 60_000;
 
@@ -55,6 +58,8 @@ struct Listing {
 #[derive(Debug)]
 struct Linking {
     runs: Runs,
+    /// The number of predecessors that were found.
+    links: usize,
     after: Option<StreamId>,
     /// A stream that was stored before this time follows no candidate.
     stored_since_ms: u64,
@@ -138,7 +143,7 @@ impl Linking {
             oldest_ms = oldest_ms.min(log.stored_ms(&stream)?);
             runs.insert(stream, Run::new(last, last_ms, Vec::new()));
         }
-        Ok(Self { runs, after: None, stored_since_ms: oldest_ms.saturating_sub(REORDERING_MS) })
+        Ok(Self { runs, links: 0, after: None, stored_since_ms: oldest_ms.saturating_sub(REORDERING_MS) })
     }
 
     fn add(&mut self, log: &(impl Log + ?Sized), page: Page<Listed, StreamId>) -> Result<(), StoreError> {
@@ -147,10 +152,10 @@ impl Linking {
             if log.stored_ms(&stream)? < self.stored_since_ms {
                 continue;
             }
-            let first = log.batch(&stream, Sequence::ZERO.next())?;
-            let Some(predecessor) = first.and_then(|logged| logged.batch.predecessor()) else { continue };
-            let follows = predecessor.positions().map(|position| position.stream.clone()).collect();
-            if self.runs.len() < 2 * CANDIDATES_MAX {
+            let Some(predecessor) = log.predecessor(&stream)? else { continue };
+            let follows: Vec<_> = predecessor.positions().map(|position| position.stream.clone()).collect();
+            self.links += follows.len();
+            if self.links <= LINKS_MAX {
                 self.runs.insert(stream, Run::new(last, last_ms, follows));
             }
         }

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use peerchannel_wire::{
     Batch, ChannelName, Channels, DamagedBatch, DamagedValue, Epoch, Listed, LoggedBatch, NodeId,
-    PublisherRecord, ReplayEnd, ReplayQuery, Scan, ScanEnd, Scanned, Sequence, StreamId, StreamRange,
+    Predecessor, PublisherRecord, ReplayEnd, ReplayQuery, Scan, ScanEnd, Scanned, Sequence, StreamId,
+    StreamRange,
 };
 
 use crate::error::StoreError;
@@ -23,6 +24,17 @@ pub trait Log {
         query: &ReplayQuery,
         after: Option<&StreamId>,
     ) -> Result<Page<Listed, StreamId>, StoreError>;
+
+    /// Like [`streams`](Self::streams), but may omit those whose last message was published before `since_ms`.
+    fn streams_since(
+        &self,
+        query: &ReplayQuery,
+        after: Option<&StreamId>,
+        since_ms: u64,
+    ) -> Result<Page<Listed, StreamId>, StoreError> {
+        let _ = since_ms;
+        self.streams(query, after)
+    }
 
     /// Returns one page of the streams that have new messages, without their [`start`](Listed::start).
     /// Returns `None` if the log does not track which streams grew. `now_ms` is the time in ms since 1970.
@@ -58,7 +70,13 @@ pub trait Log {
         Ok(bytes)
     }
 
-    /// Returns when the newest batch of a stream was stored, in ms since 1970, or zero if the log does not record that.
+    /// Returns the earlier runs that a stream follows, if the log has its first batch.
+    fn predecessor(&self, stream: &StreamId) -> Result<Option<Predecessor>, StoreError> {
+        Ok(self.batch(stream, Sequence::ZERO.next())?.and_then(|logged| logged.batch.predecessor()))
+    }
+
+    /// Returns when the newest batch of a stream was stored, in ms by a clock that never goes back. Returns zero if the log
+    /// does not record that.
     fn stored_ms(&self, stream: &StreamId) -> Result<u64, StoreError> {
         let _ = stream;
         Ok(0)

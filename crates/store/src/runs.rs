@@ -70,10 +70,6 @@ impl Runs {
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&StreamId, &Run)> {
         self.0.iter()
     }
-
-    pub(crate) fn len(&self) -> usize {
-        self.0.len()
-    }
 }
 
 #[cfg(test)]

@@ -6,8 +6,8 @@ use peerchannel_catchup::Cut;
 use peerchannel_mesh::{Retention, Verdict};
 use peerchannel_store::{Head, Log, Page, StoreError, ValueKey};
 use peerchannel_wire::{
-    Batch, Channels, Listed, LoggedBatch, PublisherRecord, ReplayEnd, ReplayQuery, Sequence, StreamId,
-    StreamRange,
+    Batch, Channels, Listed, LoggedBatch, Predecessor, PublisherRecord, ReplayEnd, ReplayQuery, Sequence,
+    StreamId, StreamRange,
 };
 
 use super::Host;
@@ -178,8 +178,18 @@ impl Log for Memory<'_> {
         query: &ReplayQuery,
         after: Option<&StreamId>,
     ) -> Result<Page<Listed, StreamId>, StoreError> {
-        let mut items: Vec<Listed> =
-            self.read(|retention| retention.streams(&query.channels, after).take(PAGE_ENTRIES).collect())?;
+        self.streams_since(query, after, 0)
+    }
+
+    fn streams_since(
+        &self,
+        query: &ReplayQuery,
+        after: Option<&StreamId>,
+        since_ms: u64,
+    ) -> Result<Page<Listed, StreamId>, StoreError> {
+        let mut items: Vec<Listed> = self.read(|retention| {
+            retention.streams_since(&query.channels, after, since_ms).take(PAGE_ENTRIES).collect()
+        })?;
         let next = items.get(PAGE_ENTRIES - 1).map(|listed| listed.stream.clone());
         self.core.with_offers(|core, offers| {
             let is_evicted =
@@ -206,6 +216,10 @@ impl Log for Memory<'_> {
     fn batch(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<LoggedBatch>, StoreError> {
         let batch = self.next_batch(stream, sequence).filter(|batch| batch.first() <= sequence);
         Ok(batch.map(|batch| LoggedBatch { stream: stream.clone(), batch, stored_ms: 0 }))
+    }
+
+    fn predecessor(&self, stream: &StreamId) -> Result<Option<Predecessor>, StoreError> {
+        self.read(|retention| retention.predecessor(stream))
     }
 
     fn publisher(&self, stream: &StreamId) -> Result<Option<PublisherRecord>, StoreError> {

@@ -1,12 +1,12 @@
 //! A view of the messages in an archive node's memory, without those that the node's store has expired or
 //! purged.
 //!
-//! The core still retains the omitted messages. Neighbors may need them to repair live delivery, even if the
+//! The core retains the omitted messages for at least an hour. Neighbors may need them to repair live delivery, even if the
 //! store's limits are very small.
 
 use peerchannel_store::{Head, Log, Page, Store, StoreError, ValueKey};
 use peerchannel_wire::{
-    Channels, Listed, LoggedBatch, PublisherRecord, ReplayEnd, ReplayQuery, Sequence, StreamId,
+    Channels, Listed, LoggedBatch, Predecessor, PublisherRecord, ReplayEnd, ReplayQuery, Sequence, StreamId,
 };
 
 use crate::host::Memory;
@@ -34,7 +34,16 @@ impl Log for Unexpired<'_> {
         query: &ReplayQuery,
         after: Option<&StreamId>,
     ) -> Result<Page<Listed, StreamId>, StoreError> {
-        let mut page = self.memory.streams(query, after)?;
+        self.streams_since(query, after, 0)
+    }
+
+    fn streams_since(
+        &self,
+        query: &ReplayQuery,
+        after: Option<&StreamId>,
+        since_ms: u64,
+    ) -> Result<Page<Listed, StreamId>, StoreError> {
+        let mut page = self.memory.streams_since(query, after, since_ms)?;
         // Hide nothing from a query for one publisher: it comes from an archive whose receipt this node is
         // waiting for.
         if query.publisher.is_none() {
@@ -58,6 +67,10 @@ impl Log for Unexpired<'_> {
 
     fn batch(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<LoggedBatch>, StoreError> {
         self.memory.batch(stream, sequence)
+    }
+
+    fn predecessor(&self, stream: &StreamId) -> Result<Option<Predecessor>, StoreError> {
+        self.memory.predecessor(stream)
     }
 
     fn publisher(&self, stream: &StreamId) -> Result<Option<PublisherRecord>, StoreError> {

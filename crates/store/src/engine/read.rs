@@ -142,7 +142,7 @@ impl Log for Store {
     }
 
     fn stored_ms(&self, stream: &StreamId) -> Result<u64, StoreError> {
-        self.read_stream(stream, |_, _, row| Ok(row.times.stored_ms))
+        self.read_stream(stream, |_, _, row| Ok(row.times.steady_ms))
     }
 
     fn damaged_batch(&self, stream: &StreamId, last: Sequence) -> Result<Option<DamagedBatch>, StoreError> {

@@ -128,6 +128,25 @@ impl<'a> Scanner<'a> {
         Ok(Some(Keys::from_iter(keys)))
     }
 
+    /// Returns whether the batch with the latest storage time was stored before the last arrival, by a clock that has since
+    /// been set back. Storage times then do not tell which messages are the last.
+    fn has_clock_gone_back(&self) -> Result<bool, Fault> {
+        let Some((latest, _)) = self.view.range_back(BY_TIME, key([0])..).next().transpose()? else {
+            return Ok(false);
+        };
+        let Some((_, last_number)) = self.view.range_back(ARRIVALS, key([0])..).next().transpose()? else {
+            return Ok(false);
+        };
+        let [_, latest_number] = numbers(&latest);
+        let times = |number: u64| {
+            let name = self.view.require(STREAM_KEYS, &key([number]))?;
+            Ok::<_, Fault>(self.view.require(STREAMS, &name)?.times)
+        };
+        let latest = times(latest_number)?;
+        let last = times(last_number)?;
+        Ok(last.stored_ms < latest.stored_ms && last.steady_ms > latest.steady_ms)
+    }
+
     /// Finds the streams in the requested history range, by walking the batches from the newest to the
     /// oldest.
     fn recent(&mut self) -> Result<Recent, Fault> {
@@ -135,6 +154,7 @@ impl<'a> Scanner<'a> {
             Window::Last(count @ 1..) if u64::from(count) >= self.view.meta.messages => {
                 return Ok(Recent::Many(0));
             }
+            Window::Last(1..) if self.has_clock_gone_back()? => return Ok(Recent::Unknown),
             Window::Last(count) => (u64::from(count), 0),
             Window::Since(0) => return Ok(Recent::Many(0)),
             Window::Since(ms) => (u64::MAX, ms.min(self.stored_floor_ms())),

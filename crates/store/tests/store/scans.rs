@@ -4,7 +4,10 @@
 use std::time::Duration;
 
 use peerchannel_store::{Answer, Changes, ClockReading, Limits, Rules, SimulatedDisk, Store};
-use peerchannel_wire::{Channels, ReplayQuery, ReplayReply, Scan, ScanEnd, Scanned, Watermark, Window};
+use peerchannel_wire::{
+    Channels, Epoch, LoggedBatch, Position, ReplayQuery, ReplayReply, Scan, ScanEnd, Scanned, Sequence,
+    StreamId, UnsignedBatch, Watermark, Window,
+};
 
 use crate::common::{batch, changes, everything, frames, on, stream};
 
@@ -84,6 +87,37 @@ fn scan_returns_several_pages_only_if_many_streams_match() {
         let (streams, end) = scan(&store, window, None);
         assert!(streams.iter().all(|scanned| scanned.listed.start.is_some()));
         assert_eq!((streams.len(), end.watermark), (3, head(&store)), "{window:?}");
+    }
+}
+
+#[test]
+fn last_messages_are_those_of_the_last_runs_although_the_shared_clock_has_gone_back() {
+    const HOUR_MS: u64 = 3_600_000;
+    // Few streams are listed whole, and many are preselected.
+    for runs in [12, 1200] {
+        let store = on(&SimulatedDisk::default(), everything());
+        let mut previous: Option<Position> = None;
+        for number in 0..runs {
+            let monotonic_ms = 40_000 * number;
+            let wall_ms = monotonic_ms + if number < runs - 7 { 10 * HOUR_MS } else { 9 * HOUR_MS };
+            let stream = StreamId { epoch: Epoch::new(number + 1).unwrap(), ..stream(1, "c") };
+            let first = Sequence::ZERO.next();
+            let unsigned = UnsignedBatch::new(first, wall_ms, vec!["x".into()]).unwrap();
+            let batch = unsigned.following(previous.as_ref()).sign(None).into();
+            previous = Some(Position { stream: stream.clone(), contiguous: first });
+            let mut live = Changes::default();
+            live.append_live(LoggedBatch { stream, batch, stored_ms: wall_ms });
+            store.commit_at(&live, ClockReading::new(wall_ms, monotonic_ms)).unwrap();
+        }
+        let query = ReplayQuery { window: Window::Last(2), ..ReplayQuery::new(Channels::All) };
+        let selected = |frame| match frame {
+            ReplayReply::Listed(listed) | ReplayReply::Scanned(Scanned { listed, .. }) => {
+                listed.start.map(|_| listed.stream.epoch.get())
+            }
+            _ => None,
+        };
+        let answer = frames(&store, Answer::scan(Scan::new(query, None), 0));
+        assert_eq!(Vec::from_iter(answer.into_iter().filter_map(selected)), [runs - 1, runs]);
     }
 }
 

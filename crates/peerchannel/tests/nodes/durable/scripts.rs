@@ -71,7 +71,7 @@ async fn reader_that_returns_gets_from_the_disk_what_the_archive_has_dropped_fro
     let mut world = World::new();
     let time = Time::new();
     let home = tempfile::tempdir().unwrap();
-    let hub = world.join("hub").config(config.clone()).wall_clock(time.clock(0));
+    let hub = world.join("hub").standalone().config(config.clone()).wall_clock(time.clock(0));
     let hub = hub.store_with(on(&SimulatedDisk::default())).await.unwrap();
     let laptop = join_via(&hub, world.join("laptop").config(config).wall_clock(time.clock(0))).await;
     let mut live = laptop.channel("c").subscribe();
@@ -84,7 +84,8 @@ async fn reader_that_returns_gets_from_the_disk_what_the_archive_has_dropped_fro
         hub.channel("log").publish(number.to_string()).await.unwrap();
     }
     sleep(Duration::from_secs(4500)).await;
-    assert!(hub.stats().await.unwrap().mesh.retained_bytes < 40_000);
+    let retained = hub.stats().await.unwrap().mesh.retained_bytes;
+    assert!(retained < 40_000, "{retained} bytes");
 
     world.network.restore(laptop.local_address());
     sleep(Duration::from_secs(300)).await;
