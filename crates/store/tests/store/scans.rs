@@ -76,7 +76,7 @@ fn scan_returns_several_pages_only_if_many_streams_match() {
     let store = on(&SimulatedDisk::default(), everything());
     let one = |number: u64| {
         let logged = batch(&stream(1, &format!("{number:04}")), 1, number, &["x"]);
-        peerchannel_wire::LoggedBatch { stored_ms: number, ..logged }
+        LoggedBatch { stored_ms: number, ..logged }
     };
     store.commit(&changes((1..=1500).map(one)), 2000).unwrap();
     let (first, end) = scan(&store, Window::Since(0), None);
