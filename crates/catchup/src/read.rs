@@ -386,6 +386,12 @@ impl Pass {
         cx.planner.prove(&part.stream, last);
         cx.planner.advance(&part.stream, last);
         cx.outputs.deliver(items);
+        // A run that has waited for this one precedes the rest of the answer, in which a lost run may break the chain.
+        let is_awaited =
+            |(awaited, _): &(Position, _)| awaited.stream == part.stream && awaited.contiguous <= last;
+        if self.deferred.values().any(is_awaited) {
+            return Ok(ControlFlow::Break(false));
+        }
         fetch.turn.await_room(cx);
         Ok(ControlFlow::Continue(()))
     }
