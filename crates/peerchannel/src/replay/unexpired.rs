@@ -1,7 +1,7 @@
 //! A view of the messages in an archive node's memory, without those that the node's store has expired or
 //! purged.
 //!
-//! The core retains the omitted messages for at least an hour. Neighbors may need them to repair live delivery, even if the
+//! The core may still retain the omitted messages. Neighbors may need them to repair live delivery, even if the
 //! store's limits are very small.
 
 use peerchannel_store::{Head, Log, Page, Store, StoreError, ValueKey};
