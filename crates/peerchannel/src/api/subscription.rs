@@ -50,6 +50,8 @@ pub struct Subscribed<T> {
     republished: Republished,
     // `Queued::as_message`, as a pointer because the public type cannot have that bound.
     as_message: fn(&T) -> Option<&Message>,
+    // `Queued::concerns_all`, likewise.
+    concerns_all: fn(&T) -> bool,
     // Set only for messages, in a mesh with sealed channels. It runs no code of the caller, so it is unwind safe.
     unsealer: Option<(Box<AssertUnwindSafe<Unsealer>>, PollUnsealed<T>)>,
 }
@@ -83,6 +85,7 @@ impl<T> Subscribed<T> {
             recent_ids: RecentIds::default(),
             republished: Republished::default(),
             as_message: T::as_message,
+            concerns_all: T::concerns_all,
             unsealer: None,
         }
     }
@@ -175,9 +178,11 @@ impl<T> Subscribed<T> {
     }
 
     /// Returns whether to yield an item. It is `false` for history before the start time, for a retried
-    /// publish, and for a superseded value in a subscription to latest values.
+    /// publish, for a superseded value in a subscription to latest values, and for a gap that does not concern it.
     fn is_current(&mut self, item: &T) -> bool {
-        let Some(message) = (self.as_message)(item) else { return true };
+        let Some(message) = (self.as_message)(item) else {
+            return self.channels != Ok(Channels::All) || (self.concerns_all)(item);
+        };
         let screening = match self.progress.as_mut().and_then(|progress| progress.screen(message)) {
             Some(screening) => screening,
             None if self.republished.admit(message) && self.recent_ids.admit(message) => Screening::Yield,
@@ -477,6 +482,7 @@ impl Subscribed<Incoming> {
             recent_ids,
             republished,
             as_message,
+            concerns_all: Incoming::concerns_all,
             unsealer,
         })
     }

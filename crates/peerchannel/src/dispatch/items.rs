@@ -102,6 +102,12 @@ impl Queued for Incoming {
         if let Self::Message(message) = self { Some(message) } else { None }
     }
 
+    /// Members drop the superseded progress of consumer groups (docs/protocol.md section 4.8), which no reader misses.
+    fn concerns_all(&self) -> bool {
+        let Self::Gap(gap) = self else { return true };
+        gap.reason != GapReason::Gone || !gap.channel.as_str().starts_with("$groups/")
+    }
+
     fn read(&self, reader: &mut Reader) -> bool {
         match self {
             Self::Message(message) if message.listed => true,

@@ -46,6 +46,11 @@ pub(crate) trait Queued: Send + 'static {
         None
     }
 
+    /// Returns whether the item concerns a subscription to all channels.
+    fn concerns_all(&self) -> bool {
+        true
+    }
+
     /// Records in the cursor that the application has read the item. Returns `false` for a duplicate.
     fn read(&self, _reader: &mut Reader) -> bool {
         true

@@ -73,7 +73,8 @@ impl Mesh {
         TypedChannel::new(self.channel(name))
     }
 
-    /// Subscribes to the messages of every channel; see [`Channel::subscribe`].
+    /// Subscribes to the messages of every channel; see [`Channel::subscribe`]. It gets no gap for the old progress of
+    /// consumer groups (`$groups/…`), which members drop.
     ///
     /// # Examples
     /// ```

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use peerchannel::{Config, Join, MemberStatus, Mesh, MeshEvent, Role, SimulatedDisk};
+use peerchannel::{Config, Incoming, Join, MemberStatus, Mesh, MeshEvent, Role, SimulatedDisk};
 use peerchannel_work::{Consumer, Group};
 use tokio::time::{Instant, sleep};
 
@@ -93,6 +93,32 @@ async fn reader_that_returns_gets_from_the_disk_what_the_archive_has_dropped_fro
         expect(subscription, 0..100).await;
         expect_nothing(subscription).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn dropped_progress_of_a_group_is_a_gap_only_for_a_subscription_that_names_it() {
+    let mut config = Config::default();
+    config.mesh.max_message = 4096;
+    config.mesh = config.mesh.within(1 << 20);
+    let mut world = World::new();
+    let hub = world.join("hub").standalone().config(config.clone()).await.unwrap();
+    let laptop = join_via(&hub, world.join("laptop").config(config)).await;
+    let mut everything = laptop.subscribe_all();
+    let mut progress = laptop.channel("$groups/g").subscribe();
+    sleep(Duration::from_secs(5)).await;
+    world.network.silence(laptop.local_address());
+    for number in 0..200 {
+        hub.channel("$groups/g").publish_keyed("progress", format!("{number:1000}")).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+    }
+    sleep(Duration::from_secs(4500)).await;
+    world.network.restore(laptop.local_address());
+    sleep(Duration::from_secs(300)).await;
+
+    assert!(matches!(progress.try_next(), Some(Incoming::Gap(_))));
+    let items = Vec::from_iter(std::iter::from_fn(|| everything.try_next()));
+    assert!(items.iter().all(|item| matches!(item, Incoming::Message(_))), "{:?}", items[0]);
+    assert!(matches!(items.last(), Some(Incoming::Message(last)) if last.text().trim() == "199"));
 }
 
 #[tokio::test(start_paused = true)]
