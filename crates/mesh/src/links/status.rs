@@ -175,6 +175,12 @@ impl NeighborStatus {
         is_missed
     }
 
+    /// Returns whether the link is new, and ends a separation from the neighbor that included `moment`.
+    pub(crate) fn was_apart_at(&self, link_age: Duration, moment: Moment) -> bool {
+        let since = self.missed().and_then(|missed| missed.dormant);
+        link_age < SEPARATIONS_KEPT && since.is_some_and(|since| since <= moment)
+    }
+
     /// Returns the earliest time at which the neighbor may have joined.
     pub(crate) fn joined(&self) -> Option<Moment> {
         self.joined_by.map(|joined| joined.minus(TRANSIT_MAX))

@@ -217,6 +217,13 @@ impl JoinBaseline {
         timeline.merge(now, &received.checkpoints);
         let is_forgotten = streams.may_be_forgotten(env.cx, env.membership, stream)
             && streams.reaches_evicted(now, &timeline);
+        if is_forgotten
+            && let Some(newest) = timeline.newest()
+            && env.links.get(from).is_some_and(|link| link.status.was_apart_at(now.since(link.since), newest))
+        {
+            // The stream may be one from the other side of a partition, which never reached this node.
+            self.report_absence(env, streams, now, Moment::at(now).since(newest));
+        }
         let known = is_forgotten || streams.is_dormant_through(stream, *contiguous);
         if known || env.cx.is_own(stream) || *contiguous == Sequence::ZERO {
             return TimelineOutcome::Ignored;

@@ -44,6 +44,9 @@ impl Broadcast {
         if self.lacks_certificate(env, from, &flood.stream) {
             return self.buffer_uncertified(env, now, from, flood);
         }
+        if self.streams.request_age(env, from, &flood.stream) {
+            return;
+        }
         let inbound = match self.streams.follow(&flood.stream, Sequence::ZERO, Evidence::Received, now) {
             Ok(inbound) => inbound,
             Err(FollowError::Stale) => {

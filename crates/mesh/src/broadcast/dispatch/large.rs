@@ -62,6 +62,9 @@ impl Broadcast {
                 Advertised::partial(key.1, key.1),
             );
         }
+        if self.streams.request_age(env, from, &key.0) {
+            return decline_chunks(env.cx, from, &key, large.supply);
+        }
         let now_ms = env.cx.wall_ms(now);
         let baseline_known = self.baseline.is_known_in(&self.streams, &key.0);
         let inbound = match self.streams.follow(&key.0, Sequence::ZERO, Evidence::Received, now) {

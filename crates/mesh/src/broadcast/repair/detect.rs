@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{Batch, Extension, Route, Sequence, StreamId, StreamRange};
+use peerchannel_wire::{Batch, Route, Sequence, StreamId, StreamRange};
 
 use super::slow_parent::supplier;
 use super::{LossRecovery, RecoveryParts};
@@ -115,14 +115,7 @@ impl LossRecovery {
         {
             return; // this node would not accept the messages
         }
-        if parts.streams.may_be_forgotten(env.cx, env.membership, stream)
-            && env
-                .links
-                .get(from)
-                .is_some_and(|link| link.peer != stream.origin && link.status.joined().is_some())
-        {
-            // Only its age tells whether the stream is new.
-            env.links.send_extension(env.cx, from, &Extension::TimelineRequest(stream.clone()));
+        if parts.streams.request_age(env, from, stream) {
             return;
         }
         match parts.streams.follow(stream, Sequence::ZERO, Evidence::Advertised, now) {

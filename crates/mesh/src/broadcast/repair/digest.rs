@@ -345,9 +345,12 @@ impl LossRecovery {
         let own = positions.iter().filter(|position| env.cx.is_own(&position.stream)).cloned().collect();
         parts.events.push_back(BroadcastEvent::Acknowledged { link: from, positions: own });
         for position in positions {
-            if position.contiguous > Sequence::ZERO
-                && !parts.streams.may_be_forgotten(env.cx, env.membership, &position.stream)
-            {
+            if position.contiguous == Sequence::ZERO {
+                continue;
+            }
+            if parts.streams.may_be_forgotten(env.cx, env.membership, &position.stream) {
+                parts.streams.request_age(env, from, &position.stream);
+            } else {
                 self.send_test_pull(env, parts, now, from, &position.stream, position.contiguous);
                 let advertised = Advertised::complete(Sequence::ZERO.next(), position.contiguous);
                 self.note_source(env, parts, now, from, &position.stream, advertised);

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{Member, MemberStatus, NodeId, Sequence, StreamId};
+use peerchannel_wire::{Extension, Member, MemberStatus, NodeId, Sequence, StreamId};
 
 use super::inbound::Inbound;
 use super::positions::COMPARED_AFTER_END;
 use super::table::StreamTable;
 use crate::broadcast::env::Env;
 use crate::context::{Context, Moment, Timeline, Timer};
+use crate::input::LinkId;
 use crate::membership::{Membership, TOMBSTONE_LIFETIME};
 use crate::store::End;
 use crate::time::Time;
@@ -141,6 +142,20 @@ impl StreamTable {
     /// messages could be duplicates and must not be delivered.
     pub(crate) fn may_be_forgotten(&self, cx: &Context, membership: &Membership, stream: &StreamId) -> bool {
         self.is_below_lost_floor(stream) && has_ended(cx, membership, stream)
+    }
+
+    /// Requests the timeline of a stream that this node may have forgotten, because only its age tells whether it is new.
+    /// Returns whether it did. The stream must then not be followed before the answer.
+    pub(crate) fn request_age(&self, env: &mut Env<'_>, from: LinkId, stream: &StreamId) -> bool {
+        let is_needed = self.may_be_forgotten(env.cx, env.membership, stream)
+            && env
+                .links
+                .get(from)
+                .is_some_and(|link| link.peer != stream.origin && link.status.joined().is_some());
+        if is_needed {
+            env.links.send_extension(env.cx, from, &Extension::TimelineRequest(stream.clone()));
+        }
+        is_needed
     }
 
     /// Returns whether a timeline has messages as old as those of a stream that this node has forgotten. If not, the stream

@@ -78,23 +78,57 @@ fn only_the_newest_runs_are_remembered_and_a_member_that_missed_the_others_is_to
 
 #[test]
 fn member_does_not_get_the_runs_that_it_has_forgotten_again_from_one_that_catches_up() {
-    let mut forgetful = Config::default();
-    forgetful.streams_max = 16;
-    let mut world = mesh(2, &Config::default());
-    world.add(&forgetful, vec![0, 1]);
-    world.start(2);
-    world.run_for(5 * SECOND);
-    world.with(1, Node::suspend);
-    for index in 3..30 {
-        world.add(&Config::default(), vec![0]);
-        call(&mut world, index, &index.to_string());
-        world.run_for(HOUR + HOUR / 10);
+    // The second size is sent in chunks.
+    for size in [1, 300 << 10] {
+        let mut forgetful = Config::default();
+        forgetful.streams_max = 16;
+        let mut world = World::new(2, &Config::default());
+        world.features = |_| !Features::SWARM;
+        world.members[1].bootstrap = vec![0];
+        world.add(&forgetful, vec![0, 1]);
+        (0..3).for_each(|index| world.start(index));
+        world.run_for(8 * SECOND);
+        world.with(1, Node::suspend);
+        for index in 3..30 {
+            world.add(&Config::default(), vec![0]);
+            call(&mut world, index, &"x".repeat(size));
+            world.run_for(HOUR + HOUR / 10);
+        }
+        world.with(1, Node::resume);
+        world.run_for(200 * SECOND);
+        for index in 1..=2 {
+            assert_eq!(world.texts(index).len(), 27, "member {index}, {size} bytes");
+        }
     }
-    world.with(1, Node::resume);
+}
+
+#[test]
+fn member_reports_a_run_from_a_partition_that_is_as_old_as_those_that_it_has_forgotten() {
+    let mut config = Config::default();
+    config.streams_max = 16;
+    let mut world = mesh(2, &config);
+    for index in (0..28).filter(|index| !matches!(index, 1 | 2)) {
+        world.cut.extend([(index, 1), (1, index), (index, 2), (2, index)]);
+    }
+    world.blackhole(0, 1);
+    world.detect_dead_links();
+    world.run_for(60 * SECOND);
+    world.add(&config, vec![1]);
+    call(&mut world, 2, "from the other side");
+    for index in 3..28 {
+        world.add(&config, vec![0]);
+        call(&mut world, index, "here");
+        world.run_for(HOUR / 6);
+    }
+    world.run_for(2 * HOUR);
+    let report = Event::Incomplete { channel: None, reason: IncompleteReason::LongAbsence };
+    assert!(!world.saw(0, |event| *event == report));
+
+    world.cut.clear();
+    world.run_until(2 * HOUR, "a link", |world| world.linked(0, 1));
     world.run_for(200 * SECOND);
-    for index in 1..=2 {
-        assert_eq!(world.texts(index).len(), 27, "member {index}");
-    }
+    assert_eq!(world.texts(0), ["here"; 25]);
+    assert!(world.saw(0, |event| *event == report));
 }
 
 #[test]
