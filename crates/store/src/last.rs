@@ -140,7 +140,7 @@ impl Linking {
         let mut runs = Runs::default();
         let mut oldest_ms = u64::MAX;
         for Reverse((last_ms, stream, last)) in listing.candidates {
-            oldest_ms = oldest_ms.min(log.stored_ms(&stream)?);
+            oldest_ms = oldest_ms.min(log.steady_ms(&stream)?);
             runs.insert(stream, Run::new(last, last_ms, Vec::new()));
         }
         Ok(Self { runs, links: 0, after: None, stored_since_ms: oldest_ms.saturating_sub(REORDERING_MS) })
@@ -149,7 +149,7 @@ impl Linking {
     fn add(&mut self, log: &(impl Log + ?Sized), page: Page<Listed, StreamId>) -> Result<(), StoreError> {
         for Listed { stream, held, last_ms, .. } in page.items {
             let Some(last) = held.last() else { continue };
-            if log.stored_ms(&stream)? < self.stored_since_ms {
+            if log.steady_ms(&stream)? < self.stored_since_ms {
                 continue;
             }
             let Some(predecessor) = log.predecessor(&stream)? else { continue };

@@ -77,7 +77,7 @@ pub trait Log {
 
     /// Returns when the newest batch of a stream was stored, in ms by a clock that never goes back. Returns zero if the log
     /// does not record that.
-    fn stored_ms(&self, stream: &StreamId) -> Result<u64, StoreError> {
+    fn steady_ms(&self, stream: &StreamId) -> Result<u64, StoreError> {
         let _ = stream;
         Ok(0)
     }

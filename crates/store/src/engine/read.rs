@@ -141,7 +141,7 @@ impl Log for Store {
         self.read_stream(&listed.stream, |_, _, row| Ok(row.bytes))
     }
 
-    fn stored_ms(&self, stream: &StreamId) -> Result<u64, StoreError> {
+    fn steady_ms(&self, stream: &StreamId) -> Result<u64, StoreError> {
         self.read_stream(stream, |_, _, row| Ok(row.times.steady_ms))
     }
 

@@ -34,6 +34,9 @@ const WINDOW_STREAMS_MAX: usize = 1 << 16;
 /// as a live broadcast.
 const LIVE_SEARCH_MAX: usize = 4096;
 
+/// How far a storage time may be ahead of a scan's, because the batch was stored after the scan had read the clock.
+const CLOCK_STEP_MIN_MS: u64 = 10_000;
+
 /// A set of stream keys.
 type Keys = BTreeSet<Vec<u8>>;
 
@@ -42,7 +45,7 @@ enum Recent {
     Few(Keys),
     /// Too many streams to list at once. Holds the storage time at which the requested history range begins.
     Many(u64),
-    /// The search reached its step limit while skipping batches of other channels.
+    /// The search reached its step limit while skipping batches of other channels, or the clock has gone back.
     Unknown,
 }
 
@@ -128,7 +131,7 @@ impl<'a> Scanner<'a> {
         Ok(Some(Keys::from_iter(keys)))
     }
 
-    /// Returns whether the batch with the latest storage time was stored before the last arrival, by a clock that has since
+    /// Returns whether the batch with the latest storage time was stored by a clock that has since
     /// been set back. Storage times then do not tell which messages are the last.
     fn has_clock_gone_back(&self) -> Result<bool, Fault> {
         let Some((latest, _)) = self.view.range_back(BY_TIME, key([0])..).next().transpose()? else {
@@ -137,7 +140,11 @@ impl<'a> Scanner<'a> {
         let Some((_, last_number)) = self.view.range_back(ARRIVALS, key([0])..).next().transpose()? else {
             return Ok(false);
         };
-        let [_, latest_number] = numbers(&latest);
+        let [latest_ms, latest_number] = numbers(&latest);
+        // A stream that spans the step keeps its storage time until the clock has reached that again.
+        if latest_ms > self.end.now_ms.saturating_add(CLOCK_STEP_MIN_MS) {
+            return Ok(true);
+        }
         let times = |number: u64| {
             let name = self.view.require(STREAM_KEYS, &key([number]))?;
             Ok::<_, Fault>(self.view.require(STREAMS, &name)?.times)

@@ -94,12 +94,13 @@ fn scan_returns_several_pages_only_if_many_streams_match() {
 fn last_messages_are_those_of_the_last_runs_although_the_shared_clock_has_gone_back() {
     const HOUR_MS: u64 = 3_600_000;
     // Few streams are listed whole, and many are preselected.
-    for runs in [12, 1200] {
+    for (runs, has_daemon) in [(12, false), (1200, false), (1200, true)] {
         let store = on(&SimulatedDisk::default(), everything());
         let mut previous: Option<Position> = None;
         for number in 0..runs {
             let monotonic_ms = 40_000 * number;
             let wall_ms = monotonic_ms + if number < runs - 7 { 10 * HOUR_MS } else { 9 * HOUR_MS };
+            let beat = batch(&stream(2, "beats"), number + 1, 1, &["x"]);
             let stream = StreamId { epoch: Epoch::new(number + 1).unwrap(), ..stream(1, "c") };
             let first = Sequence::ZERO.next();
             let unsigned = UnsignedBatch::new(first, wall_ms, vec!["x".into()]).unwrap();
@@ -107,16 +108,21 @@ fn last_messages_are_those_of_the_last_runs_although_the_shared_clock_has_gone_b
             previous = Some(Position { stream: stream.clone(), contiguous: first });
             let mut live = Changes::default();
             live.append_live(LoggedBatch { stream, batch, stored_ms: wall_ms });
-            store.commit_at(&live, ClockReading::new(wall_ms, monotonic_ms)).unwrap();
+            if has_daemon {
+                // The storage times of its stream stay at their value from before the step.
+                live.append_live(LoggedBatch { stored_ms: wall_ms + 1, ..beat });
+            }
+            store.commit_at(&live, ClockReading::new(wall_ms + 1, monotonic_ms)).unwrap();
         }
-        let query = ReplayQuery { window: Window::Last(2), ..ReplayQuery::new(Channels::All) };
+        let channels = Channels::One(stream(1, "c").channel);
+        let query = ReplayQuery { window: Window::Last(2), ..ReplayQuery::new(channels) };
         let selected = |frame| match frame {
             ReplayReply::Listed(listed) | ReplayReply::Scanned(Scanned { listed, .. }) => {
                 listed.start.map(|_| listed.stream.epoch.get())
             }
             _ => None,
         };
-        let answer = frames(&store, Answer::scan(Scan::new(query, None), 0));
+        let answer = frames(&store, Answer::scan(Scan::new(query, None), 9 * HOUR_MS + 40_000 * runs));
         assert_eq!(Vec::from_iter(answer.into_iter().filter_map(selected)), [runs - 1, runs]);
     }
 }
