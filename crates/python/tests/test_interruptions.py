@@ -186,8 +186,19 @@ def test_a_timeout_after_an_interruption_still_applies(ann):
 def test_real_signals_in_a_loop(join):
     mesh, total = join(echo=True), 20_000
     inbox = mesh.channel("c").subscribe().messages()
-    for number in range(total):
-        mesh.channel("c").publish(str(number))
+    # A fast machine can read a round before any signal has hit the package's code.
+    for _ in range(50):
+        for number in range(total):
+            mesh.channel("c").publish(str(number))
+        received, interruptions = read_under_signals(inbox, total - 1)
+        assert received == list(range(total))
+        if interruptions > 0:
+            break
+    assert interruptions > 0
+
+
+def read_under_signals(inbox, last):
+    """Returns the numbers up to `last`, and how often a timer has interrupted the package's code."""
     received, interruptions = [], 0
 
     def interrupt(_, frame):
@@ -197,19 +208,18 @@ def test_real_signals_in_a_loop(join):
     previous = signal.signal(signal.SIGALRM, interrupt)
     signal.setitimer(signal.ITIMER_REAL, 0.0002, 0.0002)
     try:
-        while not received or received[-1] < total - 1:
+        while not received or received[-1] < last:
             try:
                 for message in inbox:
                     received.append(int(message.text))
-                    if received[-1] == total - 1:
+                    if received[-1] == last:
                         break
             except Interrupt:
                 interruptions += 1
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, previous)
-    assert received == list(range(total))
-    assert interruptions > 0
+    return received, interruptions
 
 
 def then_signal(read):
