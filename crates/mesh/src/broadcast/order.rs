@@ -2,7 +2,8 @@
 //!
 //! A stream's first batch may name *predecessors*: the last messages of earlier runs. The stream then waits until this
 //! node has passed those, or until its neighbors say that they know nothing of them. An ended stream that names none
-//! waits for the ended streams of its channel that began earlier and are being repaired.
+//! waits for the ended streams of its channel that began earlier and are being repaired, and is in turn awaited by those
+//! that began later.
 //!
 //! A waiting stream is forwarded as usual. Only its delivery and acknowledgement wait (docs/protocol.md section 4.21).
 
@@ -40,12 +41,16 @@ pub(crate) struct RunOrder {
     askers: BTreeMap<StreamId, Vec<LinkId>>,
     /// The streams that wait, or that a timeline has shown to lack messages, by channel and start.
     behind: BTreeSet<(ChannelName, Epoch, NodeId)>,
+    /// The waiting streams that began no later than a predecessor. Only with one of these can waits form a cycle.
+    set_back: BTreeSet<StreamId>,
 }
 
 #[derive(Debug)]
 struct Waiting {
     /// The predecessors that are still to be passed, or `None` if the stream names none.
     predecessors: Option<Vec<Predecessor>>,
+    /// The start of the latest predecessor. No stream that began before it is awaited for its start alone.
+    after: Option<Epoch>,
     since: Time,
     /// The link on which the stream arrived. Its peer began to wait earlier, so waiting for its answer makes no cycle.
     upstream: Option<LinkId>,
@@ -74,7 +79,7 @@ impl RunOrder {
         if batch.first().get() != 1 || batch.max_delay().is_some() || self.is_waiting(stream) {
             return;
         }
-        let predecessors = batch.predecessor().map(|named| {
+        let predecessors: Option<Vec<_>> = batch.predecessor().map(|named| {
             let earlier =
                 named.positions().filter(|at| at.stream.channel == stream.channel && at.stream != *stream);
             earlier.map(|at| Predecessor { position: at.clone(), request: None }).collect()
@@ -84,8 +89,8 @@ impl RunOrder {
             if predecessors.is_none() {
                 self.behind.insert(start_of(stream));
             }
-            let waiting = Waiting { predecessors, since: now, upstream, awaited: Vec::new() };
-            self.waiting.insert(stream.clone(), waiting);
+            let after = predecessors.iter().flatten().map(|it| it.position.stream.epoch).max();
+            self.insert(stream, Waiting { predecessors, after, since: now, upstream, awaited: Vec::new() });
         }
     }
 
@@ -153,17 +158,16 @@ impl RunOrder {
                 });
                 predecessors.iter().map(|predecessor| predecessor.position.stream.clone()).collect()
             }
-            None if is_recent => Vec::from_iter(self.latest_behind(env, streams, stream)),
             None => Vec::new(),
         };
+        if waiting.awaited.is_empty() && is_recent && streams.get(stream).is_some() {
+            waiting.awaited.extend(self.latest_behind(env, streams, stream, waiting.after));
+        }
         let awaits_timelines = waiting.predecessors.is_none() && is_recent && is_reconnecting(env, now);
         if waiting.awaited.is_empty() && !awaits_timelines {
             return true;
         }
-        for awaited in &waiting.awaited {
-            self.followers.entry(awaited.clone()).or_default().insert(stream.clone());
-        }
-        self.waiting.insert(stream.clone(), waiting);
+        self.insert(stream, waiting);
         env.cx.timers.set(Timer::Repair(stream.clone()), now + CHECK_INTERVAL);
         false
     }
@@ -193,8 +197,19 @@ impl RunOrder {
         self.askers.retain(|stream, _| self.followers.contains_key(stream));
     }
 
+    fn insert(&mut self, stream: &StreamId, waiting: Waiting) {
+        for awaited in &waiting.awaited {
+            self.followers.entry(awaited.clone()).or_default().insert(stream.clone());
+        }
+        if waiting.after >= Some(stream.epoch) {
+            self.set_back.insert(stream.clone());
+        }
+        self.waiting.insert(stream.clone(), waiting);
+    }
+
     fn remove(&mut self, stream: &StreamId) -> Option<Waiting> {
         let waiting = self.waiting.remove(stream)?;
+        self.set_back.remove(stream);
         for awaited in &waiting.awaited {
             let Some(followers) = self.followers.get_mut(awaited) else { continue };
             followers.remove(stream);
@@ -205,21 +220,32 @@ impl RunOrder {
         Some(waiting)
     }
 
-    /// Returns the last ended stream that began before `stream` in its channel, and lacks messages. It skips those that
-    /// wait for a predecessor, which could be `stream`.
-    fn latest_behind(&mut self, env: &Env<'_>, streams: &StreamTable, stream: &StreamId) -> Option<StreamId> {
+    /// Returns the last ended stream that began between `after` and `stream` in its channel, and lacks messages.
+    ///
+    /// It skips those that name predecessors if `stream` does too, because they are another script's, and while a clock that
+    /// was set back could make them wait for `stream`.
+    fn latest_behind(
+        &mut self,
+        env: &Env<'_>,
+        streams: &StreamTable,
+        stream: &StreamId,
+        after: Option<Epoch>,
+    ) -> Option<StreamId> {
+        let skips_chains = after.is_some() || !self.set_back.is_empty();
         let mut before = start_of(stream);
         let mut examined = 0;
         while examined < EXAMINED_MAX {
-            before =
-                self.behind.range(..&before).next_back().filter(|start| start.0 == stream.channel)?.clone();
+            let is_between = |(channel, epoch, _): &&(ChannelName, Epoch, NodeId)| {
+                *channel == stream.channel && Some(*epoch) > after
+            };
+            before = self.behind.range(..&before).next_back().filter(is_between)?.clone();
             let earlier = stream_of(&before);
             if !is_behind(streams, &earlier) {
                 self.behind.remove(&before);
                 continue;
             }
             let has_predecessors = self.waiting.get(&earlier).is_some_and(|it| it.predecessors.is_some());
-            if !has_predecessors && has_ended(env.cx, env.membership, &earlier) {
+            if !(has_predecessors && skips_chains) && has_ended(env.cx, env.membership, &earlier) {
                 return Some(earlier);
             }
             examined += 1;
