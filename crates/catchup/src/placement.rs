@@ -3,7 +3,7 @@
 //! The archives' watermarks show which messages were already read. Any other message is skipped only if both
 //! of these hold:
 //! * The clocks of its publisher and of every archive date it before the subscription began.
-//! * No archive has received it live since the subscription began.
+//! * No archive has received it live since the subscription began, and no member dates its arrival after that.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,11 @@ impl Resumption {
         }
         let arrived =
             growths(offers).flat_map(|growth| [growth.stored_since, growth.live_since]).flatten().min();
-        if arrived.is_none() && offers.iter().all(|offer| offer.last_ms < self.floor_ms) {
+        // A member dates the start by its arrival, if the publisher's clock is behind.
+        let is_old = |offer: &Offer| {
+            offer.last_ms < self.floor_ms && offer.start.is_none_or(|(_, start_ms)| start_ms < self.floor_ms)
+        };
+        if arrived.is_none() && offers.iter().all(is_old) {
             return None;
         }
         let start =

@@ -160,10 +160,15 @@ impl Answer {
             Phase::List { query, starts, after } => {
                 let page = self.selection.streams(log, query, after.as_ref())?;
                 for mut listed in page.items {
-                    listed.start = match query.window {
-                        Window::Since(ms) => start_since(log, &listed, ms)?,
+                    let lag_ms = log.lag_ms(&listed.stream)?;
+                    let start = match query.window {
+                        Window::Since(ms) => start_since(log, &listed, ms.saturating_sub(lag_ms))?,
                         Window::Last(_) => starts.get(&listed.stream).copied(),
                     };
+                    // A run that ranks after its predecessor may be dated later already.
+                    let arrived_ms = listed.last_ms.saturating_add(lag_ms);
+                    listed.start =
+                        start.map(|(first, ms)| (first, ms.saturating_add(lag_ms).min(arrived_ms).max(ms)));
                     frames.extend(self.selection.frame(listed));
                 }
                 *after = page.next;

@@ -82,6 +82,13 @@ pub trait Log {
         Ok(0)
     }
 
+    /// Returns how far a stream's publish times are behind its arrival, in ms. A window includes its messages by the later
+    /// time. Returns zero if the log does not record that, or reports arrivals in its scans.
+    fn lag_ms(&self, stream: &StreamId) -> Result<u64, StoreError> {
+        let _ = stream;
+        Ok(0)
+    }
+
     /// Describes the damaged batch that ends at `last`. Call this method when [`batch`](Self::batch) has
     /// returned no content. Returns `None` if the content is missing because the batch has expired.
     fn damaged_batch(&self, stream: &StreamId, last: Sequence) -> Result<Option<DamagedBatch>, StoreError> {

@@ -135,6 +135,11 @@ impl Timeline {
         earlier.map_or(Sequence::ZERO, |(_, through)| *through)
     }
 
+    /// Returns the time by which a message was published, if a checkpoint covers it.
+    pub(crate) fn published_by(&self, sequence: Sequence) -> Option<Moment> {
+        self.checkpoints.iter().find(|(_, through)| *through >= sequence).map(|(at, _)| *at)
+    }
+
     /// Returns the time of the newest checkpoint.
     pub(crate) fn newest(&self) -> Option<Moment> {
         self.checkpoints.last().map(|(at, _)| *at)

@@ -259,6 +259,16 @@ impl Store {
         self.shrink();
     }
 
+    /// Notes when a stored batch arrived in the mesh, in ms since 1970, if it is its stream's last.
+    pub(crate) fn note_arrival(&mut self, stream: &StreamId, published_ms: u64, arrived_ms: u64) {
+        let Ok(place) = self.rings.place(stream) else { return };
+        let ring = self.rings.at_mut(place);
+        let lag_ms = arrived_ms.saturating_sub(published_ms);
+        if ring.newest_ms() == published_ms && lag_ms > crate::CLOCKS_DIFFER_MS {
+            ring.lag_ms = lag_ms;
+        }
+    }
+
     /// Updates only the last-value cache from a batch.
     pub(crate) fn keep_values(&mut self, stream: &StreamId, retained: &Retained) {
         self.values.keep(stream, retained);

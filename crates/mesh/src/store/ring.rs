@@ -37,6 +37,8 @@ pub(super) struct Ring {
     messages: u64,
     /// The publish time of the last batch. Cached, because a history request ranks all streams by it.
     newest_ms: u64,
+    /// How far that time is behind the last batch's arrival in the mesh, if that is more than clocks usually differ.
+    pub(super) lag_ms: u64,
     /// The position in the store's insertion order at which eviction last skipped this stream, or 0.
     spared_at: u64,
     /// Whether the stream has left the stream table, or has never been in it.
@@ -53,7 +55,11 @@ impl Ring {
             // Most streams of scripts never get a second batch.
             self.entries.reserve_exact(1);
         }
-        self.entries.insert(self.count_before(entry.first), entry);
+        let index = self.count_before(entry.first);
+        if index == self.entries.len() {
+            self.lag_ms = 0;
+        }
+        self.entries.insert(index, entry);
         self.update_newest();
     }
 

@@ -32,7 +32,8 @@ impl<'a> Retention<'a> {
         self.streams_since(channels, after, 0)
     }
 
-    /// Like [`streams`](Self::streams), without those whose last batch was published before `since_ms`, in ms since 1970.
+    /// Like [`streams`](Self::streams), without those whose last batch was published before `since_ms`, in ms since 1970,
+    /// even allowing for [their lag](Self::lag_ms).
     pub fn streams_since(
         self,
         channels: &Channels,
@@ -41,12 +42,19 @@ impl<'a> Retention<'a> {
     ) -> impl Iterator<Item = Listed> {
         let rings =
             self.store.rings.between(after, None).skip_while(move |(stream, _)| Some(*stream) == after);
-        let recent = rings.filter(move |(_, ring)| ring.newest_ms() >= since_ms);
+        let recent = rings.filter(move |(_, ring)| ring.newest_ms().saturating_add(ring.lag_ms) >= since_ms);
         recent.filter(|(stream, _)| channels.contains(&stream.channel)).map(|(stream, ring)| {
             let mut listed = Listed::new(stream.clone());
             ring.iter().for_each(|entry| listed.add(&entry.retained.batch));
             listed
         })
+    }
+
+    /// Returns how far a stream's publish times are behind its arrival in the mesh, in ms, as when its publisher's clock is
+    /// wrong. Returns zero for a minute or less.
+    #[must_use]
+    pub fn lag_ms(self, stream: &StreamId) -> u64 {
+        self.store.rings.get(stream).map_or(0, |ring| ring.lag_ms)
     }
 
     /// Returns the retained batch that holds message `sequence` of `stream`. If there is none, returns the

@@ -222,6 +222,10 @@ impl Log for Memory<'_> {
         self.read(|retention| retention.predecessor(stream))
     }
 
+    fn lag_ms(&self, stream: &StreamId) -> Result<u64, StoreError> {
+        self.read(|retention| retention.lag_ms(stream))
+    }
+
     fn publisher(&self, stream: &StreamId) -> Result<Option<PublisherRecord>, StoreError> {
         // Writers of values compare `seen_ms` with storage times, which use the mesh's clock. With
         // certificates it must be the system clock, against which they are checked.

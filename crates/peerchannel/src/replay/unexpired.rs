@@ -69,6 +69,10 @@ impl Log for Unexpired<'_> {
         self.memory.batch(stream, sequence)
     }
 
+    fn lag_ms(&self, stream: &StreamId) -> Result<u64, StoreError> {
+        self.memory.lag_ms(stream)
+    }
+
     fn predecessor(&self, stream: &StreamId) -> Result<Option<Predecessor>, StoreError> {
         self.memory.predecessor(stream)
     }

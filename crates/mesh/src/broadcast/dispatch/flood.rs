@@ -7,14 +7,17 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use peerchannel_wire::{Features, Flood, NodeId, Route, Sequence, StreamId};
+use peerchannel_wire::{Batch, Features, Flood, NodeId, Route, Sequence, StreamId};
 
 use super::{Broadcast, recovery_parts};
+use crate::CLOCKS_DIFFER_MS;
 use crate::broadcast::baseline::{is_presumed_history, skip_if_history};
 use crate::broadcast::chunked::is_sent_in_chunks;
 use crate::broadcast::env::{BroadcastEvent, Env};
+use crate::broadcast::stream::StreamTable;
 use crate::broadcast::stream::{BatchArrival, Evidence, FollowError, Inbound, Inserted, Loss};
 use crate::broadcast::swarm::Piece;
+use crate::context::Moment;
 use crate::context::{Job, Timer};
 use crate::input::LinkId;
 use crate::membership::Certification;
@@ -210,6 +213,7 @@ impl Broadcast {
         let mut relayed = false;
         if let Some(batch) = forwardable {
             env.store.keep_with(&stream, Retained { batch: batch.clone(), hops, route }, proof);
+            note_late_arrival(env, &self.streams, now, &stream, &batch);
             // A batch without new messages was forwarded before. Forwarding it again would make a batch with
             // a withheld body circulate for as long as that body is missing.
             if fresh > 0 {
@@ -406,4 +410,14 @@ fn can_rely_on_link(env: &Env<'_>, from: LinkId, Flood { stream, batch, .. }: &F
             .links
             .get(from)
             .is_some_and(|link| link.peer == stream.origin && link.epoch == Some(stream.epoch))
+}
+
+/// Tells the store when a batch that is dated long ago arrived in the mesh. A cursor must not take it for an old one.
+fn note_late_arrival(env: &mut Env<'_>, streams: &StreamTable, now: Time, stream: &StreamId, batch: &Batch) {
+    let now_ms = env.cx.wall_ms(now);
+    if now_ms.saturating_sub(batch.published_ms()) > CLOCKS_DIFFER_MS {
+        let arrived = streams.published_by(stream, batch.last()).unwrap_or(Moment::at(now));
+        let age_ms = u64::try_from(Moment::at(now).since(arrived).as_millis()).unwrap_or(u64::MAX);
+        env.store.note_arrival(stream, batch.published_ms(), now_ms.saturating_sub(age_ms));
+    }
 }

@@ -94,6 +94,11 @@ impl StreamTable {
         self.table.get(stream).map_or(Sequence::ZERO, |inbound| inbound.timeline.before(moment))
     }
 
+    /// Returns the time by which a message was published, if this node has had it or learned its age.
+    pub(crate) fn published_by(&self, stream: &StreamId, sequence: Sequence) -> Option<Moment> {
+        self.table.get(stream)?.timeline.published_by(sequence)
+    }
+
     /// Sets a stream's starting position from a neighbor's baseline that has no timelines. The messages up to
     /// `position` are skipped as history. Since their age is unknown, this node records that they already
     /// existed at the time `dated`.

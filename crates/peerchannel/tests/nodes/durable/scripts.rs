@@ -64,6 +64,23 @@ async fn reader_that_was_cut_off_gets_the_calls_of_a_script_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn calls_without_a_state_folder_keep_their_place_among_the_others_after_an_outage() {
+    let (mut world, time, folder) = (World::new(), Time::new(), tempfile::tempdir().unwrap());
+    let hub = world.join("hub").wall_clock(time.clock(0)).role(Role::Custodian).await.unwrap();
+    let lamp = join_via(&hub, world.join("lamp").wall_clock(time.clock(0))).await;
+    let mut live = lamp.channel("c").subscribe();
+    sleep(Duration::from_secs(5)).await;
+    world.network.silence(lamp.local_address());
+    sleep(Duration::from_secs(20)).await;
+    for number in 0..60 {
+        let home = (number % 15 < 10).then(|| folder.path());
+        call(script(&mut world, &hub, home).wall_clock(time.clock(0)), number).await;
+    }
+    world.network.restore(lamp.local_address());
+    expect(&mut live, 0..60).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn reader_that_returns_gets_from_the_disk_what_the_archive_has_dropped_from_memory() {
     let mut config = Config::default();
     config.mesh.max_message = 4096;
@@ -185,13 +202,33 @@ async fn history_and_cursor_yield_the_calls_of_a_script_in_order_although_its_cl
         let cursor = all.cursor().unwrap();
         reader.leave().await;
 
-        // Without an archive, only clocks tell a cursor which streams are new.
-        if has_archive {
-            calls(&mut world, &hub, Some(home.path()), time, 8..16).await;
+        calls(&mut world, &hub, Some(home.path()), time, 8..16).await;
+        let reader = join_via(&hub, world.join("reader").wall_clock(time.clock(0))).await;
+        let mut rest = history(&reader, "c", peerchannel::History::From(cursor)).await;
+        expect(&mut rest, 8..16).await;
+        expect_nothing(&mut rest).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cursor_without_an_archive_gets_exactly_the_new_calls_of_a_machine_whose_clock_is_behind() {
+    for (last, has_home) in [(0, true), (2, true), (2, false)] {
+        println!("last {last}, home {has_home}");
+        let (mut world, time, folder) = (World::new(), Time::new(), tempfile::tempdir().unwrap());
+        let home = has_home.then(|| folder.path());
+        let hub = world.join("hub").wall_clock(time.clock(0)).role(Role::Custodian).await.unwrap();
+        let mut start = peerchannel::History::Last(last);
+        for (made, expected) in [(0..5, 5 - last..5), (5..8, 5..8), (8..8, 8..8), (8..10, 8..10)] {
+            for number in made {
+                call(script(&mut world, &hub, home).wall_clock(time.clock(-7200)), number).await;
+                sleep(Duration::from_secs(300)).await;
+            }
             let reader = join_via(&hub, world.join("reader").wall_clock(time.clock(0))).await;
-            let mut rest = history(&reader, "c", peerchannel::History::From(cursor)).await;
-            expect(&mut rest, 8..16).await;
-            expect_nothing(&mut rest).await;
+            let mut subscription = history(&reader, "c", start).await;
+            expect(&mut subscription, expected).await;
+            expect_nothing(&mut subscription).await;
+            start = peerchannel::History::From(subscription.cursor().unwrap());
+            reader.leave().await;
         }
     }
 }
