@@ -11,9 +11,9 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::auth::PolicyId;
-use crate::driver::{self, Gate, Shared};
+use crate::driver::{self, Gate, Shared, Socket};
 use crate::mosquitto::MosquittoConf;
-use crate::options::{BrokerOptions, Endpoint, StartError};
+use crate::options::{BrokerOptions, Endpoint, Policy, Scheme, StartError};
 use crate::stats::BrokerStats;
 
 /// How long [`Broker::stop`] waits until the sessions are saved and the clients are told.
@@ -35,8 +35,8 @@ pub struct Broker {
 impl Broker {
     /// Binds the endpoints, loads the mesh's sessions and retained messages, and begins to accept clients.
     ///
-    /// The node must be [standalone](peerchannel::Join::standalone). If it has no neighbor, the call first waits up
-    /// to 2 s for one. Cancel safe.
+    /// The node must be [standalone](peerchannel::Join::standalone). If it has no neighbor, the call first
+    /// [waits for one](BrokerOptions::neighbor_timeout). Cancel safe.
     ///
     /// # Errors
     /// [`StartError`].
@@ -52,28 +52,24 @@ impl Broker {
                 return Err(StartError::NotStandalone);
             }
             driver::check_rights(mesh.rights())?;
+            options.conf.check_user()?;
             warn_of_conf(mesh, &options.conf);
             let mut policies = vec![&options.policy];
-            let mut wanted: Vec<_> =
-                options.endpoints.iter().map(|endpoint| (*endpoint, OWN_POLICY)).collect();
-            for (endpoint, policy) in &options.conf.endpoints {
-                let id = policies.iter().position(|known| *known == policy).unwrap_or(policies.len());
-                if id == policies.len() {
+            for policy in options.conf.policies() {
+                if !policies.contains(&policy) {
                     policies.push(policy);
                 }
-                wanted.push((*endpoint, id));
             }
             let mut gates = Vec::new();
-            for (id, policy) in policies.into_iter().enumerate() {
-                gates.push(Gate::load(id, policy.clone()).await?);
+            for (id, policy) in policies.iter().enumerate() {
+                gates.push(Gate::load(id, (*policy).clone()).await?);
             }
-            let sockets =
-                wanted.iter().map(|(endpoint, _)| driver::bind(*endpoint)).collect::<Result<Vec<_>, _>>()?;
-            let endpoints: Vec<_> = sockets.iter().map(|(endpoint, _)| *endpoint).collect();
+            let Bound { endpoints, sockets } = bind(&options)?;
             let mut tasks = JoinSet::new();
             let shared = driver::start(mesh, (&options, &endpoints), gates, &mut tasks).await?;
-            for ((endpoint, socket), (_, policy)) in sockets.into_iter().zip(wanted) {
-                tasks.spawn(driver::accept(shared.clone(), policy, endpoint, socket));
+            for (socket, scheme, policy) in sockets {
+                let id = policies.iter().position(|known| *known == policy).expect("each policy is listed");
+                tasks.spawn(driver::accept(shared.clone(), id, scheme, socket));
             }
             Ok(Self { shared, endpoints, _tasks: tasks })
         })
@@ -86,7 +82,7 @@ impl Broker {
         driver::serve(&self.shared, OWN_POLICY, Box::new(stream), address);
     }
 
-    /// Returns the endpoints, with the ports that were picked.
+    /// Returns the TCP endpoints, with the ports that were picked.
     #[must_use]
     pub fn endpoints(&self) -> &[Endpoint] {
         &self.endpoints
@@ -109,6 +105,33 @@ impl Broker {
         };
         let _ = timeout(STOP_TIMEOUT, stopped).await;
     }
+}
+
+/// The sockets of a listener, and the endpoints of those that use TCP.
+#[derive(Default)]
+struct Bound<'a> {
+    endpoints: Vec<Endpoint>,
+    sockets: Vec<(Socket, Scheme, &'a Policy)>,
+}
+
+fn bind(options: &BrokerOptions) -> Result<Bound<'_>, StartError> {
+    let mut bound = Bound::default();
+    let own = options.endpoints.iter().map(|endpoint| (*endpoint, &options.policy));
+    let of_conf = options.conf.endpoints.iter().map(|(endpoint, policy)| (*endpoint, policy));
+    for (endpoint, policy) in own.chain(of_conf) {
+        let (endpoint, socket) = Socket::bind(endpoint)?;
+        bound.endpoints.push(endpoint);
+        bound.sockets.push((socket, endpoint.scheme, policy));
+    }
+    for (path, scheme, policy) in &options.conf.unix_sockets {
+        match Socket::bind_unix(path) {
+            Ok(socket) => bound.sockets.push((socket, *scheme, policy)),
+            Err(error) if bound.endpoints.is_empty() => return Err(crate::files::invalid(path)(error)),
+            // Releases up to 0.4.0 open no Unix socket, and start all the same.
+            Err(error) => tracing::warn!("MQTT clients cannot connect at the Unix socket {path:?}: {error}"),
+        }
+    }
+    Ok(bound)
 }
 
 /// Logs what a listener on this node cannot honor.

@@ -98,7 +98,8 @@ fn engine(run: Run) -> Engine<Outbox> {
         checkpoint: CheckpointRecord::default(),
         sessions_max: 8,
         packet_max: 512,
-        payload_max: None,
+        rules: Default::default(),
+        sys_interval_ms: 10_000,
     };
     Engine::new(setup, Outbox { run, ..Outbox::default() })
 }
@@ -132,7 +133,7 @@ impl World {
         let packet: Packet = match step {
             1 => {
                 self.close(client);
-                let connection = self.engines[side].open("fuzz", 0);
+                let connection = self.engines[side].open("fuzz", 0, Default::default());
                 self.clients[client] = Some(Client { engine: side, connection, version: Some(Version::V5) });
                 connect(argument).into()
             }
@@ -198,7 +199,11 @@ impl World {
     }
 
     fn send(&mut self, index: usize, bytes: &[u8]) {
-        let open = || Client { engine: 0, connection: self.engines[0].open("fuzz", 0), version: None };
+        let open = || Client {
+            engine: 0,
+            connection: self.engines[0].open("fuzz", 0, Default::default()),
+            version: None,
+        };
         let Client { engine, connection, .. } = *self.clients[index].get_or_insert_with(open);
         let engine = &mut self.engines[engine];
         if let Flow::Authenticate { user, .. } = engine.receive(connection, bytes) {

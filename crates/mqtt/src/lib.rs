@@ -35,6 +35,7 @@ mod status;
 
 mod codec;
 mod files;
+mod limits;
 mod message;
 mod record;
 mod topic;

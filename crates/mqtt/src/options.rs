@@ -1,9 +1,10 @@
 //! The settings of a listener, and the reasons why it cannot start.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, io};
 
 use peerchannel::error::ParseAddressError;
@@ -11,6 +12,7 @@ use peerchannel::options::parse_address;
 use thiserror::Error;
 use tokio::io::DuplexStream;
 
+use crate::limits::Limits;
 use crate::mosquitto::MosquittoConf;
 
 /// The settings of a [`Broker`](crate::Broker).
@@ -23,6 +25,7 @@ pub struct BrokerOptions {
     pub(crate) conf: MosquittoConf,
     pub(crate) copies: Option<usize>,
     pub(crate) sessions_max: usize,
+    pub(crate) neighbor_timeout: Duration,
     pub(crate) held_bytes_max: u64,
     pub(crate) dialer: Option<Dialer>,
 }
@@ -51,6 +54,7 @@ pub(crate) struct Policy {
     pub(crate) requires_tls13: bool,
     /// Whether each connection begins with a header of the PROXY protocol.
     pub(crate) is_proxied: bool,
+    pub(crate) limits: Arc<Limits>,
 }
 
 /// The part that certificates of the client CA play at a TLS endpoint.
@@ -76,6 +80,14 @@ pub(crate) struct Files {
     pub(crate) crl: Option<PathBuf>,
 }
 
+impl Files {
+    fn paths(&self) -> Vec<&Path> {
+        let identity = self.identity.iter().flat_map(|(chain, key)| [chain, key]);
+        let others = [&self.passwords, &self.acl, &self.client_ca, &self.crl].into_iter().flatten();
+        identity.chain(others).map(PathBuf::as_path).collect()
+    }
+}
+
 impl Default for BrokerOptions {
     fn default() -> Self {
         Self {
@@ -84,6 +96,7 @@ impl Default for BrokerOptions {
             conf: MosquittoConf::default(),
             copies: None,
             sessions_max: 100_000,
+            neighbor_timeout: Duration::from_secs(2),
             held_bytes_max: crate::driver::HELD_BYTES_MAX,
             dialer: None,
         }
@@ -143,9 +156,10 @@ impl BrokerOptions {
         self
     }
 
-    /// Adds the endpoints of a `mosquitto.conf`, each with its own users and certificates, applies its size limits,
+    /// Adds the endpoints of a `mosquitto.conf`, each with its own users and certificates, applies its limits,
     /// runs its bridges, and imports its `mosquitto.db` once. The options for users and certificates do not affect those endpoints. Default: none.
     pub fn mosquitto_conf(mut self, conf: MosquittoConf) -> Self {
+        self.policy.limits = Arc::new(conf.limits.clone());
         self.conf = conf;
         self
     }
@@ -176,6 +190,13 @@ impl BrokerOptions {
         self
     }
 
+    /// Sets how long a listener that starts without a neighbor waits for one, before it serves clients alone. Until it
+    /// has met the others, it lacks their sessions and retained messages. Default: 2 s.
+    pub const fn neighbor_timeout(mut self, timeout: Duration) -> Self {
+        self.neighbor_timeout = timeout;
+        self
+    }
+
     /// Sets the bytes that the store holds for absent clients, for tests.
     #[doc(hidden)]
     pub const fn held_bytes(mut self, bytes: u64) -> Self {
@@ -188,6 +209,25 @@ impl BrokerOptions {
     pub fn dial_with(mut self, dial: impl Fn() -> Option<DuplexStream> + Send + Sync + 'static) -> Self {
         self.dialer = Some(Dialer(Arc::new(dial)));
         self
+    }
+
+    /// Returns the files that the listener reads while it runs, for the command's change of user.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn files(&self) -> Vec<&Path> {
+        let mut files = self.policy.files.paths();
+        files.extend(self.conf.policies().flat_map(|policy| policy.files.paths()));
+        files.extend(self.conf.bridges.iter().flat_map(|bridge| bridge.tls.paths()));
+        files.extend(self.conf.database.as_deref().filter(|path| path.exists()));
+        files
+    }
+
+    /// Returns the TCP ports that the listener binds, for the command's change of user.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ports(&self) -> Vec<u16> {
+        let of_conf = self.conf.endpoints.iter().map(|(endpoint, _)| endpoint);
+        self.endpoints.iter().chain(of_conf).map(|endpoint| endpoint.address.port()).collect()
     }
 
     /// Checks that the options fit together. [`Broker::start`](crate::Broker::start) does so too.
@@ -241,8 +281,17 @@ impl Policy {
 /// Port 0 picks a free port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Endpoint {
-    scheme: &'static str,
+    pub(crate) scheme: Scheme,
     pub(crate) address: SocketAddr,
+    /// Whether `[::]` leaves its port to another socket for IPv4.
+    pub(crate) is_ipv6_only: bool,
+}
+
+/// The layers between a socket and MQTT.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Scheme {
+    pub(crate) is_tls: bool,
+    pub(crate) is_websocket: bool,
 }
 
 impl Endpoint {
@@ -252,12 +301,8 @@ impl Endpoint {
         self.address
     }
 
-    pub(crate) fn is_tls(&self) -> bool {
-        matches!(self.scheme, "mqtts" | "wss")
-    }
-
-    pub(crate) fn is_websocket(&self) -> bool {
-        self.scheme.starts_with("ws")
+    pub(crate) const fn is_tls(&self) -> bool {
+        self.scheme.is_tls
     }
 }
 
@@ -267,19 +312,21 @@ impl FromStr for Endpoint {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (scheme, address) = text.trim().split_once("://").unwrap_or(("mqtt", text));
         let scheme = match scheme.to_ascii_lowercase().as_str() {
-            "mqtt" | "tcp" => "mqtt",
-            "mqtts" | "ssl" | "tls" => "mqtts",
-            "ws" => "ws",
-            "wss" => "wss",
+            "mqtt" | "tcp" => Scheme { is_tls: false, is_websocket: false },
+            "mqtts" | "ssl" | "tls" => Scheme { is_tls: true, is_websocket: false },
+            "ws" => Scheme { is_tls: false, is_websocket: true },
+            "wss" => Scheme { is_tls: true, is_websocket: true },
             _ => return Err(ParseEndpointError::Scheme),
         };
-        Ok(Self { scheme, address: parse_address(address.trim_end_matches('/'))? })
+        Ok(Self { scheme, address: parse_address(address.trim_end_matches('/'))?, is_ipv6_only: false })
     }
 }
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}://{}", self.scheme, self.address)
+        let name = if self.scheme.is_websocket { "ws" } else { "mqtt" };
+        let suffix = if self.scheme.is_tls { "s" } else { "" };
+        write!(f, "{name}{suffix}://{}", self.address)
     }
 }
 

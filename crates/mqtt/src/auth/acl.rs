@@ -122,9 +122,9 @@ impl Rule {
         Ok(Self { grants, filter: filter.to_owned() })
     }
 
-    /// Returns whether a name of the client would add levels or wildcards to this pattern.
+    /// Returns whether a name of the client would add wildcards to this pattern.
     fn is_abused_by(&self, client: Client<'_>) -> bool {
-        let abuses = |variable, name: &str| name.contains(['+', '#', '/']) && self.filter.contains(variable);
+        let abuses = |variable, name: &str| name.contains(['+', '#']) && self.filter.contains(variable);
         abuses("%c", client.id) || client.user.is_some_and(|user| abuses("%u", user))
     }
 
@@ -178,7 +178,9 @@ pattern deny devices/+/key
             ("c", None, Write, "devices/c/key", false),
             ("c", None, Write, "devices/d/state", false),
             ("+", None, Write, "devices/d/state", false),
-            ("d/x", None, Write, "devices/d/x", false),
+            ("d/x", None, Write, "devices/d/x/state", true),
+            ("d/x", None, Write, "devices/d/y", false),
+            ("d/x", Some("eve"), Read, "users/eve", true),
             ("%u", Some("d"), Write, "devices/d/state", false),
             ("c", Some("eve"), Read, "users/eve", true),
             ("c", None, Read, "users/", false),

@@ -1,57 +1,45 @@
-//! Accepting TCP connections, and their PROXY headers, TLS handshakes and WebSocket upgrades.
+//! Accepting connections, and their PROXY headers, TLS handshakes and WebSocket upgrades.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mqtt_proto::v5::DisconnectReasonCode;
-use peerchannel::options::bind_tcp;
-use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep};
 use tokio_rustls::TlsAcceptor;
 
 use super::connection::{self, Registration, Stream};
 use super::shared::Shared;
+use super::socket::Socket;
 use super::tls::ClientChain;
-use super::{proxy, websocket};
+use super::{proxy, record_size, websocket};
 use crate::auth::PolicyId;
 use crate::codec::Fault;
-use crate::options::{Endpoint, StartError};
+use crate::options::Scheme;
 
 /// Delay after a failed accept, which usually means that the process has no file descriptor left.
 const ACCEPT_RETRY: Duration = Duration::from_millis(10);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Binds an endpoint, and returns it with its port.
-pub(crate) fn bind(mut endpoint: Endpoint) -> Result<(Endpoint, TcpListener), StartError> {
-    let bound = bind_tcp(endpoint.address).and_then(|socket| Ok((socket.local_addr()?, socket)));
-    let (address, socket) = bound.map_err(|source| StartError::Bind { endpoint, source })?;
-    endpoint.address = address;
-    Ok((endpoint, socket))
-}
-
-pub(crate) async fn accept(shared: Arc<Shared>, policy: PolicyId, endpoint: Endpoint, socket: TcpListener) {
+pub(crate) async fn accept(shared: Arc<Shared>, policy: PolicyId, scheme: Scheme, socket: Socket) {
     let mut warn_at = Instant::now();
     loop {
         match socket.accept().await {
             Ok((stream, address)) => {
-                let _ = stream.set_nodelay(true);
-                let address = address.to_string();
-                if endpoint.is_tls() || endpoint.is_websocket() || shared.gate(policy).policy().is_proxied {
-                    shared.spawn_connection(serve_upgraded(
-                        Registration::new(&shared, policy, &address),
-                        endpoint,
-                        stream,
-                    ));
+                if scheme.is_tls || scheme.is_websocket || shared.gate(policy).policy().is_proxied {
+                    let registration = Registration::new(&shared, policy, &address);
+                    shared.spawn_connection(serve_upgraded(registration, scheme, stream));
                 } else {
-                    serve(&shared, policy, Box::new(stream), &address);
+                    serve(&shared, policy, stream, &address);
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
                 if Instant::now() >= warn_at {
                     warn_at = Instant::now() + WARNING_INTERVAL;
-                    tracing::warn!(%endpoint, "cannot accept MQTT clients: {error}; is the limit of open files too low?");
+                    tracing::warn!(
+                        "cannot accept MQTT clients: {error}; is the limit of open files too low?"
+                    );
                 }
                 shared.with(|engine| engine.evict());
                 sleep(ACCEPT_RETRY).await;
@@ -65,12 +53,12 @@ pub(crate) fn serve(shared: &Arc<Shared>, policy: PolicyId, stream: Box<dyn Stre
     shared.spawn_connection(async move { connection::run(&registration, stream, None).await });
 }
 
-async fn serve_upgraded(registration: Registration, endpoint: Endpoint, stream: TcpStream) {
+async fn serve_upgraded(registration: Registration, scheme: Scheme, stream: Box<dyn Stream>) {
     let Registration { shared, id, .. } = &registration;
     let upgraded = tokio::select! {
         biased;
         () = registration.closed() => return,
-        upgraded = Box::pin(upgrade(&registration, endpoint, stream)) => upgraded,
+        upgraded = Box::pin(upgrade(&registration, scheme, stream)) => upgraded,
     };
     let (stream, chain) = match upgraded {
         Ok(upgraded) => upgraded,
@@ -96,8 +84,8 @@ async fn serve_upgraded(registration: Registration, endpoint: Endpoint, stream: 
 
 async fn upgrade(
     registration: &Registration,
-    endpoint: Endpoint,
-    mut stream: TcpStream,
+    scheme: Scheme,
+    mut stream: Box<dyn Stream>,
 ) -> Result<(Box<dyn Stream>, Option<ClientChain>), String> {
     let (shared, gate) = (&registration.shared, registration.gate());
     if gate.policy().is_proxied
@@ -105,18 +93,21 @@ async fn upgrade(
     {
         shared.with(|engine| engine.set_address(registration.id, &address.to_string()));
     }
-    let mut stream: Box<dyn Stream> = Box::new(stream);
     let mut chain = None;
-    if endpoint.is_tls() {
-        let acceptor = TlsAcceptor::from(gate.tls().ok_or("the listener has no certificate")?);
-        let tls =
-            acceptor.accept(stream).await.map_err(|error| format!("its TLS handshake failed: {error}"))?;
+    if scheme.is_tls {
+        let failed = |error| format!("its TLS handshake failed: {error}");
+        let mut config = gate.tls().ok_or("the listener has no certificate")?;
+        let (limit, unread) = record_size::peek(stream).await.map_err(failed)?;
+        if limit.is_some() {
+            Arc::make_mut(&mut config).max_fragment_size = limit;
+        }
+        let tls = TlsAcceptor::from(config).accept(unread).await.map_err(failed)?;
         if let Some(certificates) = tls.get_ref().1.peer_certificates() {
             chain = Some(ClientChain::new(certificates, gate.policy().certificates)?);
         }
         stream = Box::new(tls);
     }
-    if endpoint.is_websocket() {
+    if scheme.is_websocket {
         stream = Box::new(websocket::accept(stream, gate.origins(), super::packet_max(shared.mesh())).await?);
     }
     Ok((stream, chain))

@@ -15,9 +15,9 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::gate::Gate;
-use super::shared::Shared;
+use super::shared::{DrainRequest, Shared};
 use crate::auth::PolicyId;
-use crate::engine::{ConnectionId, Flow};
+use crate::engine::{ConnectionId, Engine, Flow};
 
 /// Bytes per read. The engine's lock is held while they are processed.
 const READ_BYTES: usize = 32 << 10;
@@ -38,6 +38,10 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(200);
 const HANDOVER_POLL: Duration = Duration::from_millis(5);
 
+/// How long a client that connects again waits until the input of its previous connection is handled. That one may be
+/// paused, or belong to another device that never stops sending.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(2);
+
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
@@ -51,7 +55,12 @@ pub(super) struct Registration {
 
 impl Registration {
     pub(super) fn new(shared: &Arc<Shared>, policy: PolicyId, address: &str) -> Self {
-        Self { id: shared.with(|engine| engine.open(address, policy)), shared: shared.clone(), policy }
+        let limits = shared.gate(policy).policy().limits.clone();
+        Self {
+            id: shared.with(|engine| engine.open(address, policy, limits)),
+            shared: shared.clone(),
+            policy,
+        }
     }
 
     pub(super) fn gate(&self) -> &Gate {
@@ -61,7 +70,7 @@ impl Registration {
     /// Waits until the engine has closed the connection.
     pub(super) async fn closed(&self) {
         let is_closed =
-            |cx: &mut Context<'_>| self.shared.with_waker(self.id, cx.waker(), |it| it.is_closed(self.id));
+            |cx: &mut Context<'_>| self.shared.with_waker(self.id, cx.waker(), |it, _| it.is_closed(self.id));
         poll_fn(|cx| if is_closed(cx) { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 }
@@ -74,8 +83,15 @@ impl Drop for Registration {
 
 /// Serves a client until its connection ends. `certified` is the name in its certificate.
 pub(super) async fn run(registration: &Registration, stream: Box<dyn Stream>, certified: Option<Arc<str>>) {
-    let mut pump =
-        Pump { stream, output: Vec::new(), written: 0, is_flushed: true, is_paused: false, retry: None };
+    let mut pump = Pump {
+        stream,
+        output: Vec::new(),
+        written: 0,
+        is_flushed: true,
+        is_paused: false,
+        retry: None,
+        drain_requests: Vec::new(),
+    };
     loop {
         // Rare steps are boxed, so that the future of an idle connection is small.
         match poll_fn(|cx| pump.poll(registration, cx)).await {
@@ -95,21 +111,32 @@ async fn authenticate(
     password: Option<Bytes>,
 ) {
     let Registration { shared, id, .. } = registration;
+    let gate = registration.gate();
     let admit = async {
         let deadline = Instant::now() + HANDOVER_TIMEOUT;
-        let login = registration.gate().authenticate(certified, user, password).await?;
+        let login = match gate.authenticate(certified, user, password).await {
+            Ok(login) => login,
+            Err(refusal) => return shared.with(|engine| engine.authenticate(*id, Err(refusal))),
+        };
         while Instant::now() < deadline && shared.with(|engine| engine.awaits_handover(*id)) {
             sleep(HANDOVER_POLL).await;
         }
-        Ok(login)
+        // Under the lock, so that a reload either precedes this check or sees the session.
+        let complete = |engine: &mut Engine<_>| engine.authenticate(*id, gate.confirm(login.clone()));
+        let take_over = async {
+            let mut drained = None;
+            while let Some((previous, answer)) = shared.admit_or_drain(*id, drained, complete) {
+                drained = answer.await.ok().map(|()| previous);
+            }
+        };
+        if timeout(TAKEOVER_TIMEOUT, take_over).await.is_err() {
+            shared.with(complete);
+        }
     };
     tokio::select! {
         biased;
         () = registration.closed() => {}
-        login = admit => {
-            // Under the lock, so that a reload either precedes this check or sees the session.
-            shared.with(|engine| engine.authenticate(*id, login.and_then(|login| registration.gate().confirm(login))));
-        }
+        () = admit => {}
     }
 }
 
@@ -132,6 +159,7 @@ struct Pump {
     is_paused: bool,
     /// The timer of paused input, and its delay.
     retry: Option<(Pin<Box<Sleep>>, Duration)>,
+    drain_requests: Vec<DrainRequest>,
 }
 
 impl Pump {
@@ -148,13 +176,12 @@ impl Pump {
                 return Poll::Ready(Event::Ended);
             }
             let (input, was_paused) = (input.filled(), self.is_paused);
-            let (flow, is_open) = shared.with_waker(*id, cx.waker(), |engine| {
+            let (flow, is_open, requests) = shared.with_waker(*id, cx.waker(), |engine, requests| {
                 let flow =
                     if was_paused || !input.is_empty() { engine.receive(*id, input) } else { Flow::Read };
-                (
-                    flow,
-                    if is_writable { engine.transmit(*id, &mut self.output) } else { !engine.is_closed(*id) },
-                )
+                let is_open =
+                    if is_writable { engine.transmit(*id, &mut self.output) } else { !engine.is_closed(*id) };
+                (flow, is_open, requests)
             });
             self.is_paused = flow != Flow::Read;
             if !is_open {
@@ -162,8 +189,17 @@ impl Pump {
             } else if let Flow::Authenticate { user, password } = flow {
                 return Poll::Ready(Event::Authenticate { user, password });
             }
+            // Only a read that began after a request can answer it.
+            if !was_paused && input.is_empty() {
+                for request in std::mem::take(&mut self.drain_requests) {
+                    let _ = request.send(());
+                }
+            }
+            let has_new_requests = !requests.is_empty();
+            self.drain_requests.retain(|request| !request.is_closed());
+            self.drain_requests.extend(requests);
             let has_output = is_writable && !self.output.is_empty();
-            if !has_output && input.is_empty() && was_paused == self.is_paused {
+            if !has_output && !has_new_requests && input.is_empty() && was_paused == self.is_paused {
                 self.idle(cx);
                 return Poll::Pending;
             }
@@ -209,6 +245,7 @@ impl Pump {
 
     /// Sends the last packets. Closing a socket with unread input would reset it, and could discard them.
     async fn finish(&mut self, Registration { shared, id, .. }: &Registration) {
+        self.drain_requests.clear();
         shared.with(|engine| engine.transmit(*id, &mut self.output));
         if self.output.is_empty() && self.is_flushed {
             let _ = timeout(DRAIN_TIMEOUT, self.stream.shutdown()).await;

@@ -30,7 +30,7 @@ const MESSAGE_BYTES: usize = 512;
 /// Delay before a message is offered again under backpressure.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-pub(crate) async fn run(shared: &Shared, path: &Path) -> Result<(), StartError> {
+pub(crate) async fn run(shared: &Shared, path: &Path, expiry_max_s: u32) -> Result<(), StartError> {
     let fail =
         |problem: String| invalid(path)(format!("{problem}; to start without its contents, rename it"));
     // This blocks once, at the start, as parsing does. Another thread would make a seeded run irreproducible.
@@ -38,14 +38,23 @@ pub(crate) async fn run(shared: &Shared, path: &Path) -> Result<(), StartError> 
         Ok(bytes) if bytes.is_empty() => return Ok(()),
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            return Err(invalid(path)(format!(
+                "{error}; Mosquitto's sessions and retained messages are in it, so let the listener's group read it: \
+                 `chgrp GROUP FILE` and `chmod g+r FILE`"
+            )));
+        }
         Err(error) => return Err(fail(error.to_string())),
     };
     let marker = shared.mesh().channel(format!("{IMPORTS_PREFIX}{}", &blake3::hash(&bytes).to_hex()[..32]));
     if has_value(&marker).await? {
         return Ok(());
     }
-    let database = database::parse(&bytes, unix_ms(shared.mesh().wall_time()) / 1000).map_err(fail)?;
+    let mut database = database::parse(&bytes, unix_ms(shared.mesh().wall_time()) / 1000).map_err(fail)?;
     drop(bytes);
+    for session in database.sessions.values_mut() {
+        session.expiry_s = session.expiry_s.min(expiry_max_s);
+    }
     let mut importer =
         Importer { shared, unstored: 0, failures: shared.with(|engine| engine.batches().failures()) };
     let Tally { retained, sessions, queued, existing } = importer.import(database).await.map_err(fail)?;

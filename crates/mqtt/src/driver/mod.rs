@@ -11,6 +11,8 @@ mod accept;
 mod connection;
 mod gate;
 mod proxy;
+mod record_size;
+mod socket;
 mod tls;
 mod version1;
 mod websocket;
@@ -37,12 +39,13 @@ use peerchannel::security::{Right, Rights};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-pub(crate) use self::accept::{accept, bind, serve};
+pub(crate) use self::accept::{accept, serve};
 use self::feed::Feed;
 pub(crate) use self::gate::Gate;
 pub(crate) use self::holds::HELD_BYTES_MAX;
 use self::records::Records;
 pub(crate) use self::shared::Shared;
+pub(crate) use self::socket::Socket;
 use self::uplink::MeshUplink;
 use crate::engine::{Engine, Setup};
 use crate::message::unix_ms;
@@ -50,15 +53,18 @@ use crate::options::{BrokerOptions, Endpoint, Policy, StartError};
 use crate::record::{ALL_RECORDS, CheckpointRecord, ListenerRecord};
 use crate::stats;
 
-/// How long a listener without a neighbor waits for one, and then for the member list. A client that connects
-/// before the mesh is known would be told that it has no session.
-const MESH_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a listener waits for the member list. A client that connects before the mesh is known would be told that it
+/// has no session.
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a listener waits for the mesh's sessions, or for the next retained message. It loads the rest while it runs.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Interval of the engine's timeouts.
 const TICK: Duration = Duration::from_millis(250);
+
+/// The default interval between updates of `$SYS`, as in Mosquitto.
+const SYS_INTERVAL_MS: u64 = 10_000;
 
 /// Bytes that a packet may have in addition to the mesh's largest payload, for its topic and properties.
 const PACKET_OVERHEAD: usize = 8 << 10;
@@ -70,8 +76,8 @@ pub(crate) async fn start(
     mut gates: Vec<Gate>,
     tasks: &mut JoinSet<()>,
 ) -> Result<Arc<Shared>, StartError> {
-    if timeout(MESH_TIMEOUT, mesh.wait_online()).await.is_ok() {
-        let _ = timeout(MESH_TIMEOUT, mesh.wait_members()).await;
+    if timeout(options.neighbor_timeout, mesh.wait_online()).await.is_ok() {
+        let _ = timeout(MEMBERS_TIMEOUT, mesh.wait_members()).await;
     }
     if let Some(copies @ 2..) = options.copies.filter(|_| !mesh.is_online()) {
         tracing::warn!(
@@ -94,12 +100,16 @@ pub(crate) async fn start(
         run: rand::random(),
         listener,
         checkpoint: CheckpointRecord { cursor: Bytes::new(), wall_ms },
-        sessions_max: options.sessions_max,
+        sessions_max: options.sessions_max.min(options.conf.sessions_max.unwrap_or(usize::MAX)),
         packet_max: packet_max(mesh).min(options.conf.packet_max.unwrap_or(usize::MAX)),
-        payload_max: options.conf.payload_max,
+        rules: options.conf.rules,
+        sys_interval_ms: options
+            .conf
+            .sys_interval_s
+            .map_or(SYS_INTERVAL_MS, |seconds| 1000 * u64::from(seconds)),
     };
     let policies = 0..gates.len();
-    // No password or ACL file applies to the bridges.
+    // No password, ACL or limit applies to the bridges.
     let bridge_policy = gates.len();
     gates.push(Gate::load(bridge_policy, Policy::default()).await?);
     let shared =
@@ -120,7 +130,7 @@ pub(crate) async fn start(
     tasks.spawn(channels::run(shared.clone()));
     tasks.spawn(holds::start(shared.clone(), options.held_bytes_max));
     if let Some(path) = &options.conf.database {
-        Box::pin(import::run(&shared, path)).await?;
+        Box::pin(import::run(&shared, path, options.conf.limits.expiry_max_s)).await?;
     }
     bridge::start(&shared, bridge_policy, options, tasks).await;
     Ok(shared)

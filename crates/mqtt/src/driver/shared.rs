@@ -1,13 +1,13 @@
 //! The engine behind its lock, and the execution of its effects.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
 use mqtt_proto::TopicFilter;
 use peerchannel::Mesh;
 use peerchannel_work::Job;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -34,10 +34,16 @@ pub(crate) struct Shared {
     pub(super) start_time: StartTime,
 }
 
+/// Asks a connection's task to answer once it has handled all that its stream has received. It is dropped if the
+/// connection ends.
+pub(super) type DrainRequest = oneshot::Sender<()>;
+
 struct State {
     engine: Engine<MeshUplink>,
     /// The waker of each connection's task, by the connection's id.
     wakers: Vec<Option<Waker>>,
+    /// The requests that each connection's task has yet to take.
+    drain_requests: BTreeMap<ConnectionId, Vec<DrainRequest>>,
     jobs: HashMap<JobId, Job>,
     last_job: JobId,
 }
@@ -48,7 +54,13 @@ impl Shared {
             mesh: mesh.clone(),
             began: Instant::now(),
             gates,
-            state: Mutex::new(State { engine, wakers: Vec::new(), jobs: HashMap::new(), last_job: 0 }),
+            state: Mutex::new(State {
+                engine,
+                wakers: Vec::new(),
+                drain_requests: BTreeMap::new(),
+                jobs: HashMap::new(),
+                last_job: 0,
+            }),
             connections: Mutex::new(Some(JoinSet::new())),
             commit: Notify::new(),
             replay: Notify::new(),
@@ -63,25 +75,49 @@ impl Shared {
         self.with_state(|state| call(&mut state.engine))
     }
 
-    /// Like [`with`](Self::with), and has `waker` woken for the connection's next [`Effect::Wake`].
+    /// Like [`with`](Self::with), for a connection's task. Has `waker` woken for the connection's next [`Effect::Wake`] or
+    /// [`DrainRequest`], and passes the requests so far to `call`.
     pub(super) fn with_waker<T>(
         &self,
         id: ConnectionId,
         waker: &Waker,
-        call: impl FnOnce(&mut Engine<MeshUplink>) -> T,
+        call: impl FnOnce(&mut Engine<MeshUplink>, Vec<DrainRequest>) -> T,
     ) -> T {
-        self.with_state(|State { engine, wakers, .. }| {
+        self.with_state(|State { engine, wakers, drain_requests, .. }| {
             wakers.resize(wakers.len().max(id + 1), None);
             if !wakers[id].as_ref().is_some_and(|known| known.will_wake(waker)) {
                 wakers[id] = Some(waker.clone());
             }
-            call(engine)
+            call(engine, drain_requests.remove(&id).unwrap_or_default())
+        })
+    }
+
+    /// Calls `admit`, unless a CONNECT would replace another connection than `drained`. Then it asks that one to drain its
+    /// input, and returns it with the answer.
+    pub(super) fn admit_or_drain(
+        &self,
+        id: ConnectionId,
+        drained: Option<ConnectionId>,
+        admit: impl FnOnce(&mut Engine<MeshUplink>),
+    ) -> Option<(ConnectionId, oneshot::Receiver<()>)> {
+        self.with_state(|State { engine, wakers, drain_requests, .. }| {
+            let Some(previous) = engine.predecessor(id).filter(|previous| Some(*previous) != drained) else {
+                admit(engine);
+                return None;
+            };
+            let (request, answer) = oneshot::channel();
+            drain_requests.entry(previous).or_default().push(request);
+            if let Some(waker) = wakers.get_mut(previous).and_then(Option::take) {
+                waker.wake();
+            }
+            Some((previous, answer))
         })
     }
 
     pub(super) fn remove(&self, id: ConnectionId) {
-        self.with_state(|State { engine, wakers, .. }| {
+        self.with_state(|State { engine, wakers, drain_requests, .. }| {
             wakers.get_mut(id).map(Option::take);
+            drain_requests.remove(&id);
             engine.remove(id);
         });
     }

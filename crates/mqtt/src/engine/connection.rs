@@ -1,21 +1,27 @@
 //! The state of one network connection: its buffers, its limits, and the replies that wait for a confirmation.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
-use mqtt_proto::TopicName;
 use mqtt_proto::v5::{Connect, DisconnectReasonCode, Packet, Publish, SubscribeReasonCode};
+use mqtt_proto::{QoS, TopicName};
 
 use super::context::{Context, Ticket};
 use super::hub::SessionId;
 use crate::auth::PolicyId;
 use crate::codec::{self, Fault, Version};
+use crate::limits::Limits;
 
 /// Maximum number of QoS 1 and 2 messages that are unacknowledged in each direction. It fills a link with a
 /// round trip of 25 ms at 10,000 messages per second. A client that sends more with QoS 1 is only slowed down.
 pub(super) const WINDOW: u16 = 256;
 
-/// Maximum number of topic aliases that a client may define (a guess).
-pub(super) const ALIASES_MAX: u16 = 64;
+/// The default window for QoS 2 messages to a client of MQTT 3, which cannot announce its own. A Mosquitto that bridges
+/// in acknowledges and drops those beyond its `max_inflight_messages`, whose default this is.
+const V3_QOS2_WINDOW: u16 = 20;
+
+/// Bytes of unacknowledged messages at which a client gets no further one.
+const WINDOW_BYTES: usize = super::queue::QUEUE_MAX / 4;
 
 /// Bytes of unsent replies at which a connection's input pauses.
 const REPLIES_MAX: usize = 32 << 10;
@@ -38,7 +44,9 @@ pub(super) enum Phase {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Peer {
     pub(super) version: Version,
-    pub(super) window: u16,
+    qos1_window: u16,
+    qos2_window: u16,
+    pub(super) window_bytes: usize,
     pub(super) packet_max: u32,
     pub(super) wants_reasons: bool,
     /// Whether retained messages must wait, because small clients discard those that precede their SUBACK.
@@ -46,6 +54,11 @@ pub(super) struct Peer {
 }
 
 impl Peer {
+    /// Returns the number of unacknowledged messages at which one with this QoS must wait.
+    pub(super) const fn window(self, qos: QoS) -> usize {
+        if matches!(qos, QoS::Level2) { self.qos2_window as usize } else { self.qos1_window as usize }
+    }
+
     /// Appends a reply to `out`, unless it is too large for the client (MQTT-3.1.2-25).
     fn encode(self, packet: Packet, out: &mut Vec<u8>) {
         let start = out.len();
@@ -69,6 +82,7 @@ pub(super) struct Connection {
     pub(super) phase: Phase,
     pub(super) peer: Peer,
     pub(super) policy: PolicyId,
+    pub(super) limits: Arc<Limits>,
     /// Whether the client is a Mosquitto bridge with MQTT 3, which has no subscription options to ask for, or one of
     /// this listener's own bridges.
     pub(super) is_bridge: bool,
@@ -96,17 +110,20 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn new(address: &str, policy: PolicyId, now_ms: u64) -> Self {
+    pub(super) fn new(address: &str, policy: PolicyId, limits: Arc<Limits>, now_ms: u64) -> Self {
         Self {
             phase: Phase::Opened,
             peer: Peer {
                 version: Version::V3,
-                window: WINDOW,
+                qos1_window: WINDOW,
+                qos2_window: WINDOW,
+                window_bytes: WINDOW_BYTES,
                 packet_max: u32::MAX,
                 wants_reasons: false,
                 awaits_suback: false,
             },
             policy,
+            limits,
             is_bridge: false,
             address: address.into(),
             input: Vec::new(),
@@ -127,11 +144,15 @@ impl Connection {
     /// Applies the limits that the client has announced.
     pub(super) fn configure(&mut self, connect: &Connect) {
         let (peer, properties) = (&mut self.peer, &connect.properties);
-        peer.window = properties.receive_max.unwrap_or(WINDOW).min(WINDOW);
+        let window = properties.receive_max.or(self.limits.inflight_max);
+        let qos2_default = if peer.version == Version::V3 { V3_QOS2_WINDOW } else { WINDOW };
+        peer.qos1_window = window.unwrap_or(WINDOW).min(WINDOW);
+        peer.qos2_window = window.unwrap_or(qos2_default).min(WINDOW);
+        peer.window_bytes = self.limits.inflight_bytes_max.unwrap_or(WINDOW_BYTES).min(WINDOW_BYTES);
         peer.packet_max = properties.max_packet_size.unwrap_or(u32::MAX);
         // A reason string must not make a packet exceed the client's limit.
         peer.wants_reasons = properties.request_problem_info != Some(false) && peer.packet_max >= 512;
-        self.keep_alive_s = connect.keep_alive;
+        self.keep_alive_s = self.limits.lowered_keep_alive(connect.keep_alive).unwrap_or(connect.keep_alive);
     }
 
     pub(super) const fn note_heard(&mut self, now_ms: u64) {
@@ -170,6 +191,17 @@ impl Connection {
         let Some(held) = self.held.back_mut() else { return self.send(packet) };
         held.has_suback |= matches!(packet, Packet::Suback(_));
         self.peer.encode(packet, &mut held.bytes);
+    }
+
+    /// Checks that a PUBLISH uses nothing that the CONNACK has declared unavailable.
+    pub(super) fn check_features(&self, publish: &Publish) -> Result<(), Fault> {
+        if publish.qos_pid.qos() > self.limits.qos_max {
+            Err(Fault::new(DisconnectReasonCode::QoSNotSupported, "a message exceeds the max_qos"))
+        } else if publish.retain && !self.limits.allows_retain {
+            Err(Fault::new(DisconnectReasonCode::RetainNotSupported, "retain_available is false"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks a new QoS 2 message against the Receive Maximum. Its client cannot be slowed down instead, because
@@ -231,7 +263,7 @@ impl Connection {
     /// Replaces a packet's topic alias by its topic, or defines the alias (MQTT 5 section 3.3.2.3.4).
     pub(super) fn resolve_alias(&mut self, publish: &mut Publish) -> Result<(), Fault> {
         let Some(alias) = publish.properties.topic_alias.take() else { return Ok(()) };
-        if !(1..=ALIASES_MAX).contains(&alias) {
+        if !(1..=self.limits.aliases_max).contains(&alias) {
             return Err(Fault::new(
                 DisconnectReasonCode::TopicAliasInvalid,
                 "the topic alias is out of range",

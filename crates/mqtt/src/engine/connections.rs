@@ -1,6 +1,7 @@
 //! The table of connections, and the order in which they time out or wait for confirmations.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use mqtt_proto::v5::{Connack, ConnectReasonCode, Disconnect};
 use slab::Slab;
@@ -10,6 +11,7 @@ use super::context::{Context, Effect, Incident, Ticket};
 use super::hub::SessionId;
 use crate::auth::PolicyId;
 use crate::codec::Fault;
+use crate::limits::Limits;
 
 /// Time from the accept to the CONNACK, including TLS and the WebSocket upgrade.
 const CONNECT_TIMEOUT_MS: u64 = 10_000;
@@ -25,15 +27,23 @@ pub(super) struct Connections {
     pending: BTreeSet<(u64, ConnectionId)>,
     // Invariant: sorted by ticket.
     waiting: VecDeque<(Ticket, ConnectionId)>,
+    /// The number of connected clients of each `listener` that has a quota.
+    clients: BTreeMap<usize, usize>,
 }
 
 impl Connections {
-    pub(super) fn open(&mut self, cx: &mut Context, address: &str, policy: PolicyId) -> ConnectionId {
+    pub(super) fn open(
+        &mut self,
+        cx: &mut Context,
+        address: &str,
+        policy: PolicyId,
+        limits: Arc<Limits>,
+    ) -> ConnectionId {
         cx.traffic.sockets += 1;
         if self.pending.len() >= PENDING_MAX {
             self.evict(cx);
         }
-        let id = self.table.insert(Connection::new(address, policy, cx.now.ms));
+        let id = self.table.insert(Connection::new(address, policy, limits, cx.now.ms));
         self.pending.insert((cx.now.ms, id));
         id
     }
@@ -53,11 +63,25 @@ impl Connections {
         }
     }
 
+    /// Returns the number of clients that keeps a connection from being accepted, if its limits have been reached.
+    pub(super) fn reached_maximum(&self, cx: &Context, id: ConnectionId) -> Option<usize> {
+        let limits = &self.table[id].limits;
+        if let Some(quota) = limits.quota
+            && self.clients.get(&quota.listener).copied().unwrap_or(0) >= quota.clients_max
+        {
+            return Some(quota.clients_max);
+        }
+        limits.clients_max.filter(|max| cx.stats.clients >= *max as u64)
+    }
+
     pub(super) fn accept(&mut self, cx: &mut Context, id: ConnectionId, session: SessionId) {
         let connection = &mut self.table[id];
         self.pending.remove(&(connection.since_ms, id));
         (connection.phase, connection.since_ms) = (Phase::Connected(session), cx.now.ms);
         connection.note_heard(cx.now.ms);
+        if let Some(quota) = connection.limits.quota {
+            *self.clients.entry(quota.listener).or_default() += 1;
+        }
         cx.stats.connects += 1;
         cx.stats.clients += 1;
         cx.traffic.clients_max = cx.traffic.clients_max.max(cx.stats.clients);
@@ -95,7 +119,12 @@ impl Connections {
         let connection = &mut self.table[id];
         self.pending.remove(&(connection.since_ms, id));
         cx.emit(Effect::Wake(id));
-        connection.close(cx).inspect(|_| cx.stats.clients -= 1)
+        let session = connection.close(cx)?;
+        cx.stats.clients -= 1;
+        if let Some(quota) = connection.limits.quota {
+            self.clients.entry(quota.listener).and_modify(|clients| *clients -= 1);
+        }
+        Some(session)
     }
 
     /// Frees the id of a closed connection.

@@ -100,10 +100,10 @@ impl Flights {
     }
 
     /// Returns whether another flight may begin.
-    pub(super) fn has_room(&self, window: u16) -> bool {
-        self.outstanding + self.flights.len() - self.sent < usize::from(window)
+    pub(super) fn has_room(&self, peer: Peer, qos: QoS) -> bool {
+        self.outstanding + self.flights.len() - self.sent < peer.window(qos)
             && self.flights.len() < FLIGHTS_MAX
-            && self.bytes < super::queue::QUEUE_MAX / 4
+            && self.bytes < peer.window_bytes
     }
 
     pub(super) fn has_unsent(&self) -> bool {
@@ -150,7 +150,8 @@ impl Flights {
         out: &mut Vec<u8>,
     ) -> bool {
         let Some(flight) = self.flights.get_mut(self.sent) else { return false };
-        if !cx.is_confirmed(flight.ticket) || self.outstanding >= usize::from(peer.window) {
+        let qos = if flight.is_qos2 { QoS::Level2 } else { QoS::Level1 };
+        if !cx.is_confirmed(flight.ticket) || self.outstanding >= peer.window(qos) {
             return false;
         }
         self.sent += 1;

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use mqtt_proto::Protocol;
 use mqtt_proto::v5::{Connack, Connect, ConnectReasonCode, DisconnectReasonCode, Packet};
+use mqtt_proto::{Protocol, QoS};
 
-use super::connection::{ALIASES_MAX, Connection, WINDOW};
+use super::connection::{Connection, WINDOW};
 use crate::codec::{Fault, Frame, Version};
+use crate::limits::Limits;
 use crate::topic::TOPIC_MAX;
 
 /// Maximum length of a client id or user name in bytes. A client id must fit into a message's headers.
@@ -50,7 +51,7 @@ pub(super) fn read(connection: &mut Connection, bytes: &mut &[u8]) -> Result<Ope
     };
     connection.configure(&connect);
     connection.is_bridge = frame.is_from_bridge(bytes);
-    if let Some((code, text)) = check(&connect) {
+    if let Some((code, text)) = check(&connect).or_else(|| check_limits(&connect, &connection.limits)) {
         return Ok(Opening::Refused(code, text));
     }
     *bytes = &bytes[frame.len..];
@@ -80,21 +81,47 @@ fn check(connect: &Connect) -> Option<(ConnectReasonCode, &'static str)> {
     }
 }
 
+/// Returns why a CONNECT is refused at an endpoint with these limits.
+fn check_limits(connect: &Connect, limits: &Limits) -> Option<(ConnectReasonCode, &'static str)> {
+    let will = connect.last_will.as_ref();
+    if !limits.versions.contains(&connect.protocol) {
+        Some((ConnectReasonCode::UnsupportedProtocolVersion, "accept_protocol_versions lacks its version"))
+    } else if connect.client_id.is_empty() && !limits.allows_empty_id {
+        Some((ConnectReasonCode::ClientIdentifierNotValid, "allow_zero_length_clientid is false"))
+    } else if connect.protocol != Protocol::V500 && limits.lowered_keep_alive(connect.keep_alive).is_some() {
+        // MQTT 3 has no better code, and this is Mosquitto's.
+        Some((ConnectReasonCode::ClientIdentifierNotValid, "its keep-alive is 0, or exceeds max_keepalive"))
+    } else if will.is_some_and(|will| will.qos > limits.qos_max) {
+        Some((ConnectReasonCode::QoSNotSupported, "its will exceeds the max_qos"))
+    } else if will.is_some_and(|will| will.retain && !limits.allows_retain) {
+        Some((ConnectReasonCode::RetainNotSupported, "its will is retained, but retain_available is false"))
+    } else {
+        None
+    }
+}
+
 /// Returns the CONNACK for a new session, with the listener's limits if the client's Maximum Packet Size has room
-/// for them. Returns `None` if it has no room even for the assigned client id.
+/// for them. Returns `None` if it has no room even for the assigned client id and keep-alive.
 pub(super) fn connack(
     connect: &Connect,
     assigned_id: Option<Arc<str>>,
     packet_max: usize,
+    limits: &Limits,
 ) -> Option<Connack> {
     let limit = connect.properties.max_packet_size.map_or(usize::MAX, |limit| limit as usize);
     let fits =
         |connack: &Connack| Packet::Connack(connack.clone()).encode_len().is_ok_and(|len| len <= limit);
     let mut minimal = Connack::new(false, ConnectReasonCode::Success);
     minimal.properties.assigned_client_id = assigned_id;
+    minimal.properties.server_keep_alive = limits.lowered_keep_alive(connect.keep_alive);
     let mut full = minimal.clone();
+    if connect.properties.session_expiry_interval > Some(limits.expiry_max_s) {
+        full.properties.session_expiry_interval = Some(limits.expiry_max_s);
+    }
+    full.properties.max_qos = (limits.qos_max < QoS::Level2).then_some(limits.qos_max);
+    full.properties.retain_available = (!limits.allows_retain).then_some(false);
     full.properties.receive_max = Some(WINDOW);
-    full.properties.topic_alias_max = Some(ALIASES_MAX);
+    full.properties.topic_alias_max = Some(limits.aliases_max);
     full.properties.max_packet_size = packet_max.try_into().ok();
     [full, minimal].into_iter().find(fits)
 }

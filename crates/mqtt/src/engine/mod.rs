@@ -53,7 +53,7 @@ use mqtt_proto::v5::{ConnectReasonCode, DisconnectReasonCode};
 use self::batches::Batches;
 use self::bridges::Bridges;
 pub(crate) use self::connection::ConnectionId;
-use self::connection::{Peer, Phase};
+use self::connection::Phase;
 use self::connections::Connections;
 use self::context::{Context, Incident};
 pub(crate) use self::context::{Effect, JobId, Now, ShareChange, Ticket};
@@ -65,7 +65,7 @@ pub(crate) use self::hub::SessionId;
 use self::import::Import;
 use self::progress::ReplayId;
 use self::publisher::Publisher;
-pub(crate) use self::publisher::{Accepted, Placement, Rejection, Uplink};
+pub(crate) use self::publisher::{Accepted, MessageRules, Placement, Rejection, Uplink};
 use self::requests::{Outcome, Request};
 pub(crate) use self::retries::Search;
 pub(crate) use self::sessions::Replay;
@@ -73,6 +73,7 @@ use self::sessions::{Sessions, TAKEN_OVER};
 use self::status::Status;
 use crate::auth::{Acl, Login, PolicyId};
 use crate::codec::{Fault, Frame, Version};
+use crate::limits::Limits;
 use crate::message::Message;
 use crate::record::{CheckpointRecord, Claim, ClientKey, ListenerRecord, Run};
 use crate::stats::BrokerStats;
@@ -86,7 +87,9 @@ pub(crate) struct Setup {
     /// Maximum number of sessions, connected or not.
     pub(crate) sessions_max: usize,
     pub(crate) packet_max: usize,
-    pub(crate) payload_max: Option<usize>,
+    pub(crate) rules: MessageRules,
+    /// The interval between updates of `$SYS`, or 0 for none.
+    pub(crate) sys_interval_ms: u64,
 }
 
 /// What a connection's task does after [`Engine::receive`].
@@ -117,16 +120,16 @@ pub(crate) struct Engine<U> {
 /// Connections.
 impl<U: Uplink> Engine<U> {
     pub(crate) fn new(
-        Setup { run, listener, checkpoint, sessions_max, packet_max, payload_max }: Setup,
+        Setup { run, listener, checkpoint, sessions_max, packet_max, rules, sys_interval_ms }: Setup,
         uplink: U,
     ) -> Self {
         Self {
             cx: Context::default(),
             connections: Connections::default(),
-            publisher: Publisher::new(uplink, payload_max, checkpoint.wall_ms),
+            publisher: Publisher::new(uplink, rules, checkpoint.wall_ms),
             sessions: Sessions::new(run, checkpoint),
             run,
-            status: Status::new(run, listener),
+            status: Status::new(run, listener, sys_interval_ms),
             sessions_max,
             packet_max,
         }
@@ -151,8 +154,8 @@ impl<U: Uplink> Engine<U> {
         }
     }
 
-    pub(crate) fn open(&mut self, address: &str, policy: PolicyId) -> ConnectionId {
-        let id = self.connections.open(&mut self.cx, address, policy);
+    pub(crate) fn open(&mut self, address: &str, policy: PolicyId, limits: Arc<Limits>) -> ConnectionId {
+        let id = self.connections.open(&mut self.cx, address, policy, limits);
         if self.status.record().is_stopped {
             self.connections.close(&mut self.cx, id);
         }
@@ -171,6 +174,8 @@ impl<U: Uplink> Engine<U> {
 
     /// Handles bytes from a connection, after those that are left from earlier calls.
     pub(crate) fn receive(&mut self, id: ConnectionId, bytes: &[u8]) -> Flow {
+        // A will that has waited for the mesh must not follow what its device publishes after its return.
+        self.publisher.publish_wills(&mut self.cx, &mut self.sessions);
         let connection = self.connections.get(id);
         if !bytes.is_empty() {
             connection.note_heard(self.cx.now.ms);
@@ -258,6 +263,13 @@ impl<U: Uplink> Engine<U> {
         !connect.clean_start && self.sessions.directory().is_connected(ClientKey::of(&connect.client_id))
     }
 
+    /// Returns the connection that a CONNECT is about to replace. What that has received should be handled first.
+    pub(crate) fn predecessor(&mut self, id: ConnectionId) -> Option<ConnectionId> {
+        let Phase::Authenticating(connect) = &self.connections.get(id).phase else { return None };
+        let hub = self.sessions.hub();
+        hub[hub.find(ClientKey::of(&connect.client_id))?].connection()
+    }
+
     /// Completes a CONNECT with the result of checking its credentials.
     pub(crate) fn authenticate(
         &mut self,
@@ -266,18 +278,34 @@ impl<U: Uplink> Engine<U> {
     ) {
         let phase = &mut self.connections.get(id).phase;
         let Phase::Authenticating(mut connect) = std::mem::replace(phase, Phase::Closed) else { return };
+        let limits = self.connections.get(id).limits.clone();
         let assigned_id = connect.client_id.is_empty().then(|| {
-            connect.client_id = format!("auto-{:016x}-{}", self.run, self.cx.stats.connects).into();
+            connect.client_id =
+                format!("{}{:016x}-{}", limits.id_prefix, self.run, self.cx.stats.connects).into();
             connect.client_id.clone()
         });
         let resumes = !connect.clean_start && assigned_id.is_none();
-        let Some(mut connack) = handshake::connack(&connect, assigned_id, self.packet_max) else {
+        let Some(mut connack) = handshake::connack(&connect, assigned_id, self.packet_max, &limits) else {
             let text = "the Maximum Packet Size has no room for a CONNACK";
             return self.connections.refuse(&mut self.cx, id, Some(ConnectReasonCode::PacketTooLarge), text);
         };
+        if let Some(expiry_s) = &mut connect.properties.session_expiry_interval {
+            *expiry_s = limits.expiry_max_s.min(*expiry_s);
+        }
         let key = ClientKey::of(&connect.client_id);
         let existing = self.sessions.hub().find(key);
+        let previous =
+            existing.and_then(|session| Some((session, self.sessions.hub()[session].connection()?)));
         let login = match login {
+            Ok(_)
+                if previous.is_none()
+                    && let Some(max) = self.connections.reached_maximum(&self.cx, id) =>
+            {
+                Err((
+                    ConnectReasonCode::QuotaExceeded,
+                    format!("the listener has its maximum of {max} clients"),
+                ))
+            }
             Ok(_) if existing.is_none() && self.sessions.hub().len() >= self.sessions_max => {
                 let text = format!("the listener has its maximum of {} sessions", self.sessions_max);
                 Err((ConnectReasonCode::QuotaExceeded, text))
@@ -293,7 +321,11 @@ impl<U: Uplink> Engine<U> {
             Ok(login) => login,
             Err((code, text)) => return self.connections.refuse(&mut self.cx, id, Some(code), &text),
         };
-        if let Some(previous) = existing.and_then(|session| self.sessions.hub()[session].connection()) {
+        if let Some((session, previous)) = previous {
+            // As in Mosquitto, a session that continues has not failed, although its connection was half-open.
+            if resumes && self.sessions.hub()[session].is_persistent() {
+                self.sessions.take_will(&mut self.cx, session);
+            }
             self.dismiss(previous, TAKEN_OVER);
         }
         tracing::debug!(client = ?connect.client_id, user = ?login.user(), "an MQTT client connected");
@@ -318,7 +350,8 @@ impl<U: Uplink> Engine<U> {
         let Phase::Connected(session) = connection.phase else {
             return !matches!(connection.phase, Phase::Closed);
         };
-        let peer = Peer { awaits_suback: connection.owes_suback(), ..connection.peer };
+        let mut peer = connection.peer;
+        peer.awaits_suback = connection.owes_suback();
         let session = &mut self.sessions.hub_mut()[session];
         let (client, key) = ((&*session.client_id, peer), session.record_key());
         if let Some(ticket) = session.outbound.transmit(&mut self.cx, client, key, out) {
@@ -553,7 +586,11 @@ impl<U: Uplink> Engine<U> {
             self.sessions.directory().compact();
             self.sessions.refresh(&mut self.cx);
             let stats = self.stats();
-            self.status.publish(&mut self.cx, stats, &mut self.sessions, &mut self.publisher);
+            self.status.update(&mut self.cx, &stats);
+        }
+        if self.status.is_sys_due(now.ms) {
+            let stats = self.stats();
+            self.status.publish_sys(&mut self.cx, stats, &mut self.sessions, &mut self.publisher);
         }
     }
 

@@ -85,7 +85,7 @@ impl Outbound {
             let may_take = |entry: &&Entry| match entry.qos {
                 _ if entry.source == Source::Retained && client.1.awaits_suback => false,
                 QoS::Level0 => !self.flights.has_unsent(),
-                QoS::Level1 | QoS::Level2 => self.flights.has_room(client.1.window),
+                QoS::Level1 | QoS::Level2 => self.flights.has_room(client.1, entry.qos),
             };
             let Some(entry) =
                 self.queue.front().filter(may_take).map(drop).and_then(|()| self.queue.pop(cx.now.ms))

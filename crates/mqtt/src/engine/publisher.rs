@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mqtt_proto::v5::{PubackReasonCode, Publish};
-use mqtt_proto::{QoS, TopicFilter};
+use mqtt_proto::{Pid, QoS, QosPid, TopicFilter};
 
 use super::context::{Context, Incident, Ticket};
 use super::hub::SessionId;
@@ -88,6 +88,15 @@ pub(crate) enum Rejection {
     Refused(PubackReasonCode, String),
 }
 
+/// What a `mosquitto.conf` says about all messages.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct MessageRules {
+    /// A limit in bytes below the mesh's own.
+    pub(crate) payload_max: Option<usize>,
+    /// Whether a message is delivered with the QoS of the subscription, even if its own is lower.
+    pub(crate) upgrades_qos: bool,
+}
+
 /// What is known of a message apart from its packet.
 #[derive(Debug, Default)]
 pub(super) struct Sender {
@@ -116,8 +125,7 @@ pub(super) struct Published {
 pub(super) struct Publisher<U> {
     uplink: U,
     retained: Retained,
-    /// A limit in bytes below the mesh's own.
-    payload_max: Option<usize>,
+    rules: MessageRules,
     /// The order of the last message that has one.
     count: u64,
     retry_ids: HashSet<u64>,
@@ -128,12 +136,12 @@ pub(super) struct Publisher<U> {
 
 impl<U: Uplink> Publisher<U> {
     /// The orders start from the time, so that they exceed those of an earlier listener on the same node.
-    pub(super) fn new(uplink: U, payload_max: Option<usize>, wall_ms: u64) -> Self {
+    pub(super) fn new(uplink: U, rules: MessageRules, wall_ms: u64) -> Self {
         let (retained, retry_ids, retry_order, wills) = Default::default();
         Self {
             uplink,
             retained,
-            payload_max,
+            rules,
             count: wall_ms.saturating_mul(1000),
             retry_ids,
             retry_order,
@@ -146,10 +154,14 @@ impl<U: Uplink> Publisher<U> {
         &mut self,
         cx: &mut Context,
         sessions: &mut Sessions,
-        packet: Publish,
+        mut packet: Publish,
         Sender { client, retry, recipient, is_import, is_lagging }: Sender,
     ) -> Result<Published, Rejection> {
         self.check(&packet)?;
+        let is_confirmed = is_import || packet.qos_pid.qos() > QoS::Level0;
+        if self.rules.upgrades_qos && recipient.is_none() {
+            packet.qos_pid = QosPid::Level2(Pid::default());
+        }
         let is_ordered = packet.qos_pid.qos() > QoS::Level0 && sessions.has_seen_persistent();
         let order = is_ordered.then_some(self.count + 1);
         let (exchange, retry_id) = retry.unzip();
@@ -163,7 +175,7 @@ impl<U: Uplink> Publisher<U> {
             exchange,
             recipient,
             is_from_reader: is_lagging,
-            is_confirmed: is_import || packet.qos_pid.qos() > QoS::Level0,
+            is_confirmed,
         };
         let accepted = match self.uplink.publish(&publication, placement) {
             // Latest values and consumer groups find a topic only in its own channel.
@@ -195,7 +207,7 @@ impl<U: Uplink> Publisher<U> {
             (PubackReasonCode::TopicNameInvalid, format!("a topic may have at most {TOPIC_MAX} bytes"))
         } else if topic.is_shared() || (topic.is_sys() && !covers(BRIDGE_STATES, topic)) {
             (PubackReasonCode::NotAuthorized, "clients cannot publish below $SYS/ or $share/".to_owned())
-        } else if let Some(limit) = self.payload_max.filter(|limit| payload.len() > *limit) {
+        } else if let Some(limit) = self.rules.payload_max.filter(|limit| payload.len() > *limit) {
             return Err(Rejection::Oversized(format!(
                 "the payload exceeds the message_size_limit of {limit} bytes"
             )));
@@ -249,7 +261,7 @@ impl<U: Uplink> Publisher<U> {
     ) {
         let is_current = self.retained.matching(topic).any(|message| message.payload == text);
         let Some(topic) = topic.try_into().ok().filter(|_| !is_current) else { return };
-        let packet = Publish { retain: true, ..Publish::new(mqtt_proto::QosPid::Level0, topic, text.into()) };
+        let packet = Publish { retain: true, ..Publish::new(QosPid::Level0, topic, text.into()) };
         let message = Arc::new(Message::new(packet, cx.now.wall_ms));
         self.retained.update(message.clone(), 0, cx.now.ms);
         sessions.route(cx, &message);

@@ -87,6 +87,7 @@ impl<U: Uplink> Request<'_, U> {
     }
 
     fn publish(&mut self, mut packet: Publish) -> Result<Outcome, Fault> {
+        self.connection.check_features(&packet)?;
         self.connection.resolve_alias(&mut packet)?;
         if packet.topic_name.is_empty() || packet.properties.subscription_id.is_some() {
             return Err(Fault::protocol("a PUBLISH needs a topic, and no subscription identifier"));
@@ -233,9 +234,10 @@ impl<U: Uplink> Request<'_, U> {
             Some(earlier) if earlier.qos > QoS::Level0 || filter.is_shared() => earlier.start,
             _ => self.start_now(),
         };
+        let qos = asked.max_qos.min(self.connection.limits.qos_max);
         let options = Options {
             // A consumer group delivers at least once.
-            qos: if filter.is_shared() { asked.max_qos.min(QoS::Level1) } else { asked.max_qos },
+            qos: if filter.is_shared() { qos.min(QoS::Level1) } else { qos },
             no_local: asked.no_local || self.connection.is_bridge,
             retain_as_published: asked.retain_as_published || self.connection.is_bridge,
             id,
@@ -307,7 +309,8 @@ impl<U: Uplink> Request<'_, U> {
                     "a session without an expiry interval cannot get one at its end",
                 ));
             }
-            seconds => session.expiry_s = seconds.unwrap_or(session.expiry_s),
+            Some(seconds) => session.expiry_s = seconds.min(self.connection.limits.expiry_max_s),
+            None => {}
         }
         if disconnect.reason_code == DisconnectReasonCode::NormalDisconnect {
             self.sessions.take_will(self.cx, self.id);

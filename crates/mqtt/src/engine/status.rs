@@ -7,7 +7,7 @@ use super::sys::{Sample, Sys};
 use crate::record::{BridgeRecord, Key, ListenerRecord, Run};
 use crate::stats::BrokerStats;
 
-/// Interval between updates of `$SYS`, and of the record if it has changed.
+/// Interval between updates of the record, if it has changed.
 const INTERVAL_MS: u64 = 10_000;
 
 /// Interval at which the record is written in any case, so that listeners of meshes that merge notice each other.
@@ -18,13 +18,24 @@ pub(crate) struct Status {
     run: Run,
     record: ListenerRecord,
     sys: Sys,
+    /// 0 if there are no topics of `$SYS`.
+    sys_interval_ms: u64,
+    next_sys_ms: u64,
     next_update_ms: u64,
     next_refresh_ms: u64,
 }
 
 impl Status {
-    pub(super) fn new(run: Run, record: ListenerRecord) -> Self {
-        Self { run, record, sys: Sys::default(), next_update_ms: 0, next_refresh_ms: 0 }
+    pub(super) fn new(run: Run, record: ListenerRecord, sys_interval_ms: u64) -> Self {
+        Self {
+            run,
+            record,
+            sys: Sys::default(),
+            sys_interval_ms,
+            next_sys_ms: 0,
+            next_update_ms: 0,
+            next_refresh_ms: 0,
+        }
     }
 
     pub(super) const fn record(&self) -> &ListenerRecord {
@@ -47,16 +58,19 @@ impl Status {
         now_ms >= self.next_update_ms
     }
 
-    /// Updates the record and the topics of `$SYS`.
-    pub(super) fn publish(
+    pub(super) const fn is_sys_due(&self, now_ms: u64) -> bool {
+        self.sys_interval_ms > 0 && now_ms >= self.next_sys_ms
+    }
+
+    /// Updates the topics of `$SYS`.
+    pub(super) fn publish_sys(
         &mut self,
         cx: &mut Context,
         stats: BrokerStats,
         sessions: &mut Sessions,
         publisher: &mut Publisher<impl Uplink>,
     ) {
-        self.next_update_ms = cx.now.ms + INTERVAL_MS;
-        self.update(cx, &stats);
+        self.next_sys_ms = cx.now.ms + self.sys_interval_ms;
         let sample = Sample {
             stats,
             traffic: &cx.traffic,
@@ -70,7 +84,8 @@ impl Status {
     }
 
     /// Updates the record's counters, and has it written if they have changed or its refresh is due.
-    fn update(&mut self, cx: &mut Context, stats: &BrokerStats) {
+    pub(super) fn update(&mut self, cx: &mut Context, stats: &BrokerStats) {
+        self.next_update_ms = cx.now.ms + INTERVAL_MS;
         let BrokerStats { clients, sessions, received, sent, lost, .. } = *stats;
         let record = ListenerRecord { clients, sessions, received, sent, lost, ..self.record.clone() };
         if std::mem::replace(&mut self.record, record) != self.record || cx.now.ms >= self.next_refresh_ms {

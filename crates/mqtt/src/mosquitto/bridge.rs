@@ -1,14 +1,15 @@
 //! The settings of a bridge, which follow a `connection` line.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
 use mqtt_proto::TopicName;
 
 use super::rule::Rule;
-use super::{Objection, Value};
+use super::{Objection, Value, limits};
 use crate::codec::Version;
 
 /// The port of an address without one.
@@ -21,7 +22,11 @@ pub(crate) struct BridgeConf {
     /// The file and the number of the `connection` line.
     pub(crate) place: String,
     pub(crate) addresses: Vec<(String, u16)>,
+    /// The local address of its connections.
+    pub(crate) source: Option<IpAddr>,
     pub(crate) rules: Vec<Rule>,
+    /// The size of the largest message that the other broker takes, with its header.
+    pub(crate) packet_max: Option<usize>,
     pub(crate) version: Version,
     pub(crate) remote_id: Option<String>,
     pub(crate) local_id: Option<String>,
@@ -65,6 +70,10 @@ pub(crate) struct TlsConf {
 }
 
 impl TlsConf {
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &Path> {
+        [&self.ca_file, &self.ca_folder, &self.chain, &self.key].into_iter().filter_map(Option::as_deref)
+    }
+
     pub(crate) const fn is_enabled(&self) -> bool {
         self.ca_file.is_some() || self.ca_folder.is_some() || self.trusts_system
     }
@@ -76,7 +85,9 @@ impl BridgeConf {
             name: Value(name.word()).text()?,
             place: place.to_owned(),
             addresses: Vec::new(),
+            source: None,
             rules: Vec::new(),
+            packet_max: None,
             version: Version::V3,
             remote_id: None,
             local_id: None,
@@ -102,6 +113,14 @@ impl BridgeConf {
     pub(super) fn set(&mut self, name: &str, value: Value<'_>) -> Result<bool, Objection> {
         match name {
             "address" | "addresses" => self.addresses = addresses(value)?,
+            "bridge_bind_address" => {
+                let address = value.word().parse();
+                self.source =
+                    Some(address.map_err(|_| Objection::warning("ignored, because it is no IP address"))?);
+            }
+            "bridge_max_packet_size" => {
+                self.packet_max = Some(limits::number(value)?).filter(|bytes| *bytes > 0)
+            }
             "topic" => self.rules.push(Rule::parse(value.0).map_err(Objection::error)?),
             "bridge_protocol_version" => match value.word() {
                 "mqttv50" => self.version = Version::V5,

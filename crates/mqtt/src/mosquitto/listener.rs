@@ -1,9 +1,14 @@
 //! The directives of one `listener`, and those that say who may connect.
 
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::PathBuf;
 
+use peerchannel::options::parse_address;
+
+use super::limits::{EmptyIds, ListenerLimits};
+use super::plugin::{Kind, Plugin};
 use super::{Objection, Value};
-use crate::options::{ClientCertificates, Endpoint, Files, Policy};
+use crate::options::{ClientCertificates, Endpoint, Files, Policy, Scheme};
 
 /// MQTT's registered port.
 const DEFAULT_PORT: u16 = 1883;
@@ -27,6 +32,23 @@ impl Security {
         })
     }
 
+    /// Uses a plugin's file in place of the directive that it replaces.
+    pub(super) fn add_plugin(&mut self, plugin: &Plugin) -> Result<(), String> {
+        let (place, option) = (&plugin.place, plugin.kind.option());
+        let path = match plugin.kind {
+            Kind::Passwords => &mut self.passwords,
+            Kind::Acl => &mut self.acl,
+        };
+        if plugin.file.is_none() {
+            return Err(format!("{place} needs a plugin_opt_{option} after it"));
+        }
+        if path.is_some() && *path != plugin.file {
+            return Err(format!("{place} gives it a second {option}: merge the two files"));
+        }
+        path.clone_from(&plugin.file);
+        Ok(())
+    }
+
     pub(super) fn allow_anonymous_by_default(&mut self) {
         self.allows_anonymous.get_or_insert(true);
     }
@@ -45,7 +67,7 @@ fn set_once(path: &mut Option<PathBuf>, value: Value<'_>) -> Result<(), Objectio
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Transport {
     is_websocket: bool,
-    is_ipv4_only: bool,
+    family: Option<Family>,
     is_proxied: bool,
     certificate: Option<PathBuf>,
     key: Option<PathBuf>,
@@ -57,15 +79,31 @@ struct Transport {
     names_user_by_certificate: bool,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Family {
+    Ipv4,
+    Ipv6,
+}
+
+/// Where a listener accepts clients.
+#[derive(Debug)]
+pub(super) enum Addresses {
+    Tcp(Vec<Endpoint>),
+    Unix(PathBuf, Scheme),
+}
+
 #[derive(Debug, Clone, Default)]
 pub(super) struct Listener {
     /// The file and line that began it.
     pub(super) place: String,
     pub(super) port: Option<u16>,
+    /// A name, an address, or with port 0 the path of a Unix socket.
     pub(super) host: Option<String>,
     /// Whether it is of a kind that cannot be served.
     pub(super) is_skipped: bool,
     pub(super) security: Security,
+    pub(super) empty_ids: EmptyIds,
+    pub(super) limits: ListenerLimits,
     allows_anonymous: Option<bool>,
     transport: Transport,
 }
@@ -88,7 +126,9 @@ impl Listener {
                 )));
             }
             ("protocol", _) => return Some(Err(Objection::error("expected mqtt or websockets"))),
-            ("socket_domain", "ipv4") => transport.is_ipv4_only = true,
+            ("socket_domain", "ipv4") => transport.family = Some(Family::Ipv4),
+            ("socket_domain", "ipv6") => transport.family = Some(Family::Ipv6),
+            ("socket_domain", _) => return Some(Err(Objection::error("expected ipv4 or ipv6"))),
             ("enable_proxy_protocol", "1" | "2") => transport.is_proxied = true,
             ("enable_proxy_protocol", _) => return Some(Err(Objection::error("expected 1 or 2"))),
             ("tls_version", "tlsv1.2") => transport.requires_tls13 = false,
@@ -120,14 +160,15 @@ impl Listener {
         self.transport != Transport::default()
     }
 
-    pub(super) fn translate(&self, security: &Security) -> Result<(Endpoint, Policy), String> {
+    pub(super) fn translate(&self, security: &Security) -> Result<(Addresses, Policy), String> {
         let transport = &self.transport;
         let identity = match (&transport.certificate, &transport.key) {
             (Some(chain), Some(key)) => Some((chain.clone(), key.clone())),
             (None, None) => None,
             _ => return Err("TLS needs both certfile and keyfile".to_owned()),
         };
-        let endpoint = self.endpoint(identity.is_some())?;
+        let scheme = Scheme { is_tls: identity.is_some(), is_websocket: transport.is_websocket };
+        let addresses = self.addresses(scheme)?;
         let files = Files {
             passwords: security.passwords.clone(),
             acl: security.acl.clone(),
@@ -143,10 +184,10 @@ impl Listener {
         };
         if transport.requires_certificate {
             self.require_certificates(&mut policy)?;
-        } else if transport.names_user_by_certificate && endpoint.is_tls() {
+        } else if transport.names_user_by_certificate && scheme.is_tls {
             return Err("use_identity_as_username needs require_certificate true".to_owned());
         }
-        Ok((endpoint, policy))
+        Ok((addresses, policy))
     }
 
     fn require_certificates(&self, policy: &mut Policy) -> Result<(), String> {
@@ -169,20 +210,46 @@ impl Listener {
         Ok(())
     }
 
-    fn endpoint(&self, is_tls: bool) -> Result<Endpoint, String> {
-        let scheme = match (self.transport.is_websocket, is_tls) {
-            (false, false) => "mqtt",
-            (false, true) => "mqtts",
-            (true, false) => "ws",
-            (true, true) => "wss",
-        };
-        let host = match self.host.as_deref() {
-            Some(host) if host.contains(':') => format!("[{host}]"),
-            Some(host) => host.to_owned(),
-            None if self.transport.is_ipv4_only => "0.0.0.0".to_owned(),
-            None => String::new(),
-        };
-        let port = self.port.unwrap_or(DEFAULT_PORT);
-        format!("{scheme}://{host}:{port}").parse().map_err(|error| format!("the address {host:?}: {error}"))
+    /// Returns whether the listener is a Unix socket. Port 0 with a host picks a TCP port instead.
+    pub(super) fn is_unix(&self) -> bool {
+        self.port == Some(0) && self.host.as_ref().is_some_and(|host| host.contains('/'))
     }
+
+    fn addresses(&self, scheme: Scheme) -> Result<Addresses, String> {
+        let (port, family) = (self.port.unwrap_or(DEFAULT_PORT), self.transport.family);
+        let mut addresses = match self.host.as_deref() {
+            Some(path) if self.is_unix() => return Ok(Addresses::Unix(path.into(), scheme)),
+            Some(host) => resolve(host, port)?,
+            None if family == Some(Family::Ipv4) => vec![(Ipv4Addr::UNSPECIFIED, port).into()],
+            None => vec![(Ipv6Addr::UNSPECIFIED, port).into()],
+        };
+        addresses.retain(|address| family.is_none_or(|family| address.is_ipv4() == (family == Family::Ipv4)));
+        if addresses.is_empty() {
+            return Err("its host has no address in its socket_domain".to_owned());
+        }
+        // Only a listener without a host or a family accepts both on one socket.
+        let is_dual_stack = self.host.is_none() && family.is_none();
+        let endpoint = |address: SocketAddr| {
+            let is_ipv6_only = address.ip() == Ipv6Addr::UNSPECIFIED && !is_dual_stack;
+            Endpoint { scheme, address, is_ipv6_only }
+        };
+        Ok(Addresses::Tcp(addresses.into_iter().map(endpoint).collect()))
+    }
+}
+
+/// Returns the preferred address of a host, and its other addresses that this machine has.
+fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
+    let text = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+    let mut addresses = vec![parse_address(&text).map_err(|error| format!("the address {host:?}: {error}"))?];
+    let others = if host.eq_ignore_ascii_case("localhost") {
+        vec![(Ipv6Addr::LOCALHOST, port).into()]
+    } else {
+        text.to_socket_addrs().map(Iterator::collect).unwrap_or_default()
+    };
+    for address in others {
+        if !addresses.contains(&address) && UdpSocket::bind((address.ip(), 0)).is_ok() {
+            addresses.push(address);
+        }
+    }
+    Ok(addresses)
 }

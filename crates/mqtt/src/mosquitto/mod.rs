@@ -5,7 +5,9 @@
 
 pub(crate) mod bridge;
 pub(crate) mod database;
+mod limits;
 mod listener;
+mod plugin;
 mod reader;
 pub(crate) mod rule;
 mod unsupported;
@@ -16,7 +18,9 @@ mod tests;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use crate::options::{Endpoint, Policy, StartError};
+use crate::engine::MessageRules;
+use crate::limits::Limits;
+use crate::options::{Endpoint, Policy, Scheme, StartError};
 
 /// The settings of a `mosquitto.conf`, for [`BrokerOptions::mosquitto_conf`](crate::BrokerOptions::mosquitto_conf).
 ///
@@ -31,12 +35,20 @@ use crate::options::{Endpoint, Policy, StartError};
 #[non_exhaustive]
 pub struct MosquittoConf {
     pub(crate) endpoints: Vec<(Endpoint, Policy)>,
-    pub(crate) payload_max: Option<usize>,
+    pub(crate) unix_sockets: Vec<(PathBuf, Scheme, Policy)>,
+    /// The limits that are not those of one `listener`.
+    pub(crate) limits: Limits,
+    pub(crate) rules: MessageRules,
+    pub(crate) sessions_max: Option<usize>,
+    pub(crate) sys_interval_s: Option<u16>,
     pub(crate) packet_max: Option<usize>,
     pub(crate) bridges: Vec<bridge::BridgeConf>,
     /// Where Mosquitto would keep its state.
     pub(crate) database: Option<PathBuf>,
     store: Option<PathBuf>,
+    /// The value of `user`.
+    user: Option<String>,
+    path: PathBuf,
     warnings: Vec<String>,
 }
 
@@ -49,11 +61,12 @@ impl MosquittoConf {
         reader::read(path.as_ref())
     }
 
-    /// Leaves out the listeners, for tests on a simulated network.
+    /// Leaves out the listeners, and keeps the limits of the first one, for tests on a simulated network.
     #[doc(hidden)]
     #[must_use]
     pub fn without_endpoints(self) -> Self {
-        Self { endpoints: Vec::new(), ..self }
+        let limits = self.policies().next().map_or(&self.limits, |policy| &policy.limits).clone();
+        Self { endpoints: Vec::new(), unix_sockets: Vec::new(), limits, ..self }
     }
 
     /// Returns the other directives that cannot be honored, each with its line and the reason. A starting broker logs
@@ -74,8 +87,43 @@ impl MosquittoConf {
     /// least that.
     #[must_use]
     pub fn max_message(&self) -> Option<usize> {
-        self.payload_max.into_iter().chain(self.packet_max).min()
+        self.rules.payload_max.into_iter().chain(self.packet_max).min()
     }
+
+    /// Returns the paths of the listeners that are Unix sockets.
+    pub fn unix_sockets(&self) -> impl Iterator<Item = &Path> {
+        self.unix_sockets.iter().map(|(path, ..)| path.as_path())
+    }
+
+    /// Returns the value of `user`. A broker does not change the user of its process, so a program that runs as root must
+    /// become this one before it starts the broker.
+    #[must_use]
+    pub fn user(&self) -> Option<&str> {
+        self.user.as_deref()
+    }
+
+    /// Fails if the process is root, although the file names another user.
+    pub(crate) fn check_user(&self) -> Result<(), StartError> {
+        match self.user() {
+            Some(user) if user != "root" && is_root() => Err(crate::files::invalid(&self.path)(format!(
+                "it has `user {}`, but this process is root: start it as that user",
+                user.escape_debug()
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn policies(&self) -> impl Iterator<Item = &Policy> {
+        let of_unix = self.unix_sockets.iter().map(|(.., policy)| policy);
+        self.endpoints.iter().map(|(_, policy)| policy).chain(of_unix)
+    }
+}
+
+fn is_root() -> bool {
+    #[cfg(unix)]
+    return rustix::process::geteuid().is_root();
+    #[cfg(not(unix))]
+    return false;
 }
 
 /// What is wrong with a directive.

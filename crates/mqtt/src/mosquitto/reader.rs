@@ -1,19 +1,22 @@
 //! The reading of `mosquitto.conf` and its included files, line by line.
 
-use std::net::{Ipv6Addr, UdpSocket};
-use std::path::{Path, PathBuf};
+use std::path::{MAIN_SEPARATOR_STR, Path, PathBuf};
+use std::sync::Arc;
 
 use super::bridge::BridgeConf;
-use super::listener::{Listener, Security};
+use super::limits::{self, EmptyIds};
+use super::listener::{Addresses, Listener, Security};
+use super::plugin::{Plugins, Scope};
 use super::{MosquittoConf, Objection, Value, unsupported};
 use crate::files::{self, split_word};
-use crate::options::{Files, StartError};
+use crate::options::{Files, Policy, StartError};
 
 /// The index of the listener that has no `listener` line. Each file's directives apply to it until such a line.
 const DEFAULT: usize = 0;
 
 pub(super) fn read(path: &Path) -> Result<MosquittoConf, StartError> {
     let mut reader = Reader { listeners: vec![Listener::at("the default listener")], ..Reader::default() };
+    reader.conf.path = path.to_owned();
     reader.read_file(path)?;
     reader.check_bridges();
     reader.translate_listeners();
@@ -34,6 +37,8 @@ struct Reader {
     is_in_included_file: bool,
     has_per_listener_settings: bool,
     security: Security,
+    empty_ids: EmptyIds,
+    plugins: Plugins,
     is_persistent: bool,
     persistence_location: PathBuf,
     persistence_file: Option<PathBuf>,
@@ -72,6 +77,19 @@ impl Reader {
         if let Some(result) = security.set(name, value).or_else(|| listener.set(name, value)) {
             return result;
         }
+        let has_per_listener_settings = self.has_per_listener_settings;
+        let empty_ids = if has_per_listener_settings { &mut listener.empty_ids } else { &mut self.empty_ids };
+        if empty_ids.set(name, value)?
+            || listener.limits.set(name, value)?
+            || limits::set_global(&mut self.conf, name, value)?
+            || self.plugins.set(
+                Scope { place, listener: self.current, has_per_listener_settings },
+                name,
+                value,
+            )?
+        {
+            return Ok(());
+        }
         if let Some(bridge) = self.conf.bridges.last_mut()
             && bridge.set(name, value)?
         {
@@ -95,11 +113,12 @@ impl Reader {
                     ));
                 }
             }
-            "message_size_limit" => self.conf.payload_max = value.limit()?,
+            "message_size_limit" => self.conf.rules.payload_max = value.limit()?,
             "max_packet_size" => self.conf.packet_max = value.limit()?,
             "persistence" | "retained_persistence" => self.is_persistent = value.switch()?,
             "persistence_location" => self.persistence_location = value.path()?,
             "persistence_file" => self.persistence_file = Some(value.path()?),
+            "user" => self.conf.user = Some(value.text()?),
             "connection" => self.conf.bridges.push(BridgeConf::new(place, value)?),
             _ => unsupported::check(name, value)?,
         }
@@ -112,12 +131,8 @@ impl Reader {
         let listener = &mut self.listeners[self.current];
         let host = Value(split_word(value.0).1).word();
         listener.is_skipped = true;
-        let port = value.port()?;
-        if port == 0 && host.contains('/') {
-            return Err(Objection::warning("this listener is not opened, because it is a Unix socket"));
-        }
+        listener.port = Some(value.port()?);
         listener.is_skipped = false;
-        listener.port = Some(port);
         if !host.is_empty() && !host.starts_with('#') {
             listener.host = Some(host.to_owned());
         }
@@ -162,38 +177,60 @@ impl Reader {
                 }
             } else {
                 // Mosquitto's local only mode.
-                default.host = Some("127.0.0.1".to_owned());
+                default.host = Some("localhost".to_owned());
                 default.security.allow_anonymous_by_default();
                 self.security.allow_anonymous_by_default();
             }
         }
-        if !has_others && is_portless && has_ipv6_loopback() {
-            let mut second = listeners[DEFAULT].clone();
-            second.host = Some("::1".to_owned());
-            listeners.push(second);
+        if !self.has_per_listener_settings {
+            self.empty_ids.apply(&mut self.conf.limits);
         }
-        for listener in listeners.iter().filter(|listener| !listener.is_skipped) {
-            let security = if self.has_per_listener_settings { &listener.security } else { &self.security };
-            match listener.translate(security) {
-                Ok((endpoint, policy)) if policy.allows_anonymous || policy.has_logins() => {
+        let has_tcp = listeners.iter().any(|listener| !listener.is_skipped && !listener.is_unix());
+        for (index, listener) in listeners.iter().enumerate().filter(|(_, listener)| !listener.is_skipped) {
+            match self.translate_listener(index, listener) {
+                Ok((Addresses::Tcp(endpoints), policy)) => {
                     self.check_files(&policy.files);
-                    self.conf.endpoints.push((endpoint, policy));
+                    self.conf
+                        .endpoints
+                        .extend(endpoints.into_iter().map(|endpoint| (endpoint, policy.clone())));
                 }
-                Ok((endpoint, _)) => {
-                    let mut text = format!(
-                        "no client could log in at {endpoint}: add a password_file, or allow_anonymous true"
-                    );
-                    if self.has_per_listener_settings {
-                        text += ", after this line, because per_listener_settings is true";
-                    }
-                    self.object(&listener.place, Objection::Error(text));
+                Ok((Addresses::Unix(path, scheme), policy)) => {
+                    self.check_files(&policy.files);
+                    self.conf.unix_sockets.push((path, scheme, policy));
+                }
+                // Releases up to 0.4.0 open no Unix socket, and start all the same.
+                Err(problem) if has_tcp && listener.is_unix() => {
+                    self.object(&listener.place, Objection::Warning(format!("it is not opened: {problem}")));
                 }
                 Err(problem) => self.object(&listener.place, Objection::Error(problem)),
             }
         }
-        if self.conf.endpoints.is_empty() && self.errors.is_empty() {
-            self.errors.push("none of the listeners is one for MQTT over TCP or WebSocket".to_owned());
+        if self.conf.policies().next().is_none() && self.errors.is_empty() {
+            self.errors.push("none of the listeners is one for MQTT".to_owned());
         }
+    }
+
+    fn translate_listener(&self, index: usize, listener: &Listener) -> Result<(Addresses, Policy), String> {
+        let mut limits = self.conf.limits.clone();
+        let mut security = self.security.clone();
+        if self.has_per_listener_settings {
+            security = listener.security.clone();
+            listener.empty_ids.apply(&mut limits);
+        }
+        listener.limits.apply(index, &mut limits);
+        for plugin in self.plugins.of_listener(index) {
+            security.add_plugin(plugin)?;
+        }
+        let (addresses, policy) = listener.translate(&security)?;
+        if !policy.allows_anonymous && !policy.has_logins() {
+            let mut text =
+                "no client could log in here: add a password_file, or allow_anonymous true".to_owned();
+            if self.has_per_listener_settings {
+                text += ", after this line, because per_listener_settings is true";
+            }
+            return Err(text);
+        }
+        Ok((addresses, Policy { limits: Arc::new(limits), ..policy }))
     }
 
     /// Names all missing files at once. The listener reads them only when it starts.
@@ -236,12 +273,11 @@ impl Reader {
         }
         self.conf.store = Some(self.persistence_location.join("peerchannel.store"));
         let file = self.persistence_file.as_deref().unwrap_or("mosquitto.db".as_ref());
+        // Mosquitto concatenates the two, even if the file's name is absolute.
+        let has_location = !self.persistence_location.as_os_str().is_empty();
+        let file = if has_location { file.strip_prefix(MAIN_SEPARATOR_STR).unwrap_or(file) } else { file };
         self.conf.database = Some(self.persistence_location.join(file));
     }
-}
-
-fn has_ipv6_loopback() -> bool {
-    UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok()
 }
 
 /// Returns the files that end in `.conf`, in Mosquitto's order: by letter, and upper case before lower case.

@@ -51,6 +51,55 @@ fn file_without_a_listener_opens_the_loopback_addresses() {
 }
 
 #[test]
+fn host_opens_the_addresses_that_it_does_in_mosquitto() {
+    let conf = read(
+        "allow_anonymous true\nlistener 1 ::\nlistener 1 0.0.0.0\nlistener 2\nlistener 3\nsocket_domain ipv6",
+    );
+    let only_ipv6 = conf.endpoints.iter().map(|(endpoint, _)| endpoint.is_ipv6_only);
+    assert_eq!(Vec::from_iter(only_ipv6), [true, false, false, true]);
+
+    let count = 1 + usize::from(std::net::TcpListener::bind("[::1]:0").is_ok());
+    let local = "allow_anonymous true\nlistener 1 localhost";
+    assert_eq!(endpoints(&read(local)), ["mqtt://127.0.0.1:1", "mqtt://[::1]:1"][..count]);
+    assert_eq!(endpoints(&read(&format!("{local}\nsocket_domain ipv4"))), ["mqtt://127.0.0.1:1"]);
+
+    let conf = read("allow_anonymous true\nlistener 0 /run/socket");
+    assert_eq!(Vec::from_iter(conf.unix_sockets()), [Path::new("/run/socket")]);
+}
+
+#[test]
+fn plugins_for_passwords_and_acls_name_the_files_of_their_listeners() {
+    let passwords = "/usr/lib/mosquitto_password_file.so\nplugin_opt_password_file DIR/main";
+    let acl = "/usr/lib/mosquitto_acl_file.so\nplugin_opt_acl_file DIR/main";
+    for (text, expected) in [
+        (format!("listener 1\nlistener 2\nplugin {passwords}"), [(true, false), (true, false)]),
+        (
+            format!(
+                "per_listener_settings true\nglobal_plugin {passwords}\nlistener 1\nplugin {acl}\nlistener 2"
+            ),
+            [(true, true), (true, false)],
+        ),
+        (
+            format!("allow_anonymous true\nplugin_load p {passwords}\nlistener 1\nlistener 2\nplugin_use p"),
+            [(false, false), (true, false)],
+        ),
+    ] {
+        let conf = read(&text);
+        let files =
+            conf.policies().map(|policy| (policy.files.passwords.is_some(), policy.files.acl.is_some()));
+        assert_eq!(Vec::from_iter(files), expected, "{text}");
+    }
+}
+
+#[test]
+fn limits_of_a_listener_do_not_affect_the_others() {
+    let conf =
+        read("allow_anonymous true\nlistener 1\nmax_connections 5\nlistener 2\nmax_inflight_messages 3");
+    let limits = conf.policies().map(|policy| (policy.limits.quota.is_some(), policy.limits.inflight_max));
+    assert_eq!(Vec::from_iter(limits), [(true, Some(3)), (false, Some(3))]);
+}
+
+#[test]
 fn anonymous_clients_are_the_default_only_without_a_listener() {
     for (text, expected) in [("", true), ("allow_anonymous false", false), ("listener 1", false)] {
         assert_eq!(
@@ -108,12 +157,16 @@ fn persistence_and_size_limits_are_carried_over() {
     let conf = read("persistence true\npersistence_location /x/\nmessage_size_limit 0\nmax_packet_size 900");
     assert_eq!((conf.store(), conf.max_message()), (Some("/x/peerchannel.store".as_ref()), Some(900)));
     assert_eq!(read("persistence_location /x/").store(), None);
+    for (location, expected) in [("persistence_location /x", "/x/a.db"), ("", "/a.db")] {
+        let conf = read(&format!("persistence true\npersistence_file /a.db\n{location}"));
+        assert_eq!(conf.database, Some(expected.into()));
+    }
 }
 
 #[test]
 fn directive_that_is_left_out_is_named_without_its_value() {
     let conf = read(
-        "max_qos 2\nautosave_interval 5\nmax_qos 1\nconnection far\nstart_type lazy\naddress far\ntopic # both\n\
+        "max_qos 2\nautosave_interval 5\nmax_qos 3\nconnection far\nstart_type lazy\naddress far\ntopic # both\n\
          remote_username ann\nremote_password secret",
     );
     let [qos, bridge] = conf.warnings() else { unreachable!("{conf:?}") };
@@ -149,7 +202,16 @@ fn what_would_weaken_security_is_an_error() {
         ("allow_anonymous true\nlistener 1\nrequire_certificate true".into(), "needs certfile"),
         (format!("{tls}\nrequire_certificate true"), "needs a cafile"),
         (format!("{tls}\nuse_identity_as_username true"), "needs require_certificate"),
-        ("listener 0 /run/socket".into(), "none of the listeners"),
+        ("listener 1\nprotocol http_api".into(), "none of the listeners"),
+        ("listener 0 /run/socket".into(), "no client could log in"),
+        ("plugin mosquitto_acl_file.so".into(), "needs a plugin_opt_acl_file"),
+        ("plugin mosquitto_acl_file.so\nplugin x.so\nplugin_opt_acl_file DIR/main".into(), "main:3"),
+        ("plugin mosquitto_acl_file.so\nplugin_opt_password secret".into(), "has only plugin_opt_acl_file"),
+        (
+            "acl_file DIR/main\nplugin mosquitto_acl_file.so\nplugin_opt_acl_file b".into(),
+            "a second acl_file",
+        ),
+        ("listener 1\nplugin_use other".into(), "plugins are not supported"),
     ] {
         let error = read_with(&text, &[]).unwrap_err();
         assert!(error.contains(expected) && !error.contains("secret"), "{text}: {error}");

@@ -10,6 +10,7 @@ const WITHOUT_EFFECT: &[&str] = &[
     "bridge_receive_maximum",
     "bridge_reload_type",
     "idle_timeout",
+    "max_topic_alias_broker",
     "packet_buffer_size",
     "retain_expiry_interval",
     "retry_interval",
@@ -23,26 +24,16 @@ const WITHOUT_EFFECT: &[&str] = &[
 /// Values that describe what a listener does anyway.
 const AS_USUAL: &[(&str, &str)] = &[
     ("allow_duplicate_messages", "false"),
-    ("allow_zero_length_clientid", "true"),
-    ("bridge_max_packet_size", "0"),
     ("bridge_require_ocsp", "false"),
     ("check_retain_source", "false"),
     ("enable_control_api", "false"),
     ("log_dest", "stderr"),
     ("log_timestamp", "true"),
-    ("max_connections", "-1"),
-    ("max_keepalive", "0"),
-    ("max_keepalive", "65535"),
-    ("max_qos", "2"),
-    ("maximum_qos", "2"),
     ("memory_limit", "0"),
     ("proxy_protocol_v2_require_tls", "false"),
     ("queue_qos0_messages", "false"),
-    ("retain_available", "true"),
     ("start_type", "automatic"),
-    ("sys_interval", "10"),
     ("tls_keyform", "pem"),
-    ("upgrade_outgoing_qos", "false"),
     ("use_subject_as_username", "false"),
     ("use_username_as_clientid", "false"),
 ];
@@ -72,9 +63,6 @@ pub(super) fn check(name: &str, value: Value<'_>) -> Result<(), Objection> {
     if WITHOUT_EFFECT.contains(&name) || AS_USUAL.contains(&(name, value.word())) {
         return Ok(());
     }
-    if name == "user" && (value.0 == "root" || !is_root()) {
-        return Ok(());
-    }
     if let Some(reason) = security_reason(name) {
         return Err(Objection::Error(format!(
             "it concerns security and cannot be honored, because {reason}"
@@ -92,11 +80,7 @@ pub(super) fn check(name: &str, value: Value<'_>) -> Result<(), Objection> {
 
 fn security_reason(name: &str) -> Option<&'static str> {
     Some(match name {
-        "user" => "a listener does not change its user: start it as that user",
         "bind_interface" => "a listener binds to addresses: write the interface's address after the port",
-        "socket_domain" => {
-            "a listener on all addresses accepts IPv4 too: write an IPv6 address after the port"
-        }
         "ciphers" | "ciphers_tls1.3" | "bridge_ciphers" | "bridge_ciphers_tls1.3" => {
             "the cipher suites are fixed; all have forward secrecy and AES-GCM or ChaCha20"
         }
@@ -116,7 +100,7 @@ fn security_reason(name: &str) -> Option<&'static str> {
             .iter()
             .any(|it| name.starts_with(it)) =>
         {
-            "plugins are not supported: use a password_file and an acl_file"
+            "plugins are not supported, except mosquitto_password_file and mosquitto_acl_file"
         }
         _ => return None,
     })
@@ -131,47 +115,19 @@ fn other_reason(name: &str) -> Option<&'static str> {
         | "log_type"
         | "connection_messages" => "the log goes to stderr, and --log sets its level",
         "start_type" => "a bridge always stays connected",
-        "bridge_bind_address" => "the routing table selects a bridge's source address",
-        "bridge_max_packet_size" => "a bridge keeps only to the limit that a broker announces in MQTT 5",
         "bridge_tcp_keepalive" | "bridge_tcp_user_timeout" => "keepalive_interval detects a dead connection",
         "pid_file" => "a listener writes no such file",
-        "max_connections" | "global_max_connections" | "global_max_clients" => {
-            "only the number of sessions is limited: see --mqtt-max-sessions"
-        }
         "max_queued_messages" | "max_queued_bytes" => {
             "the queues of all absent clients share one budget: see --keep"
         }
-        "max_inflight_messages" | "max_inflight_bytes" => {
-            "up to 256 messages are in flight, or the client's limit"
-        }
         "queue_qos0_messages" => "only QoS 1 and 2 messages are queued",
-        "persistent_client_expiration" => "a session expires only when its client has asked for that",
         "memory_limit" => "memory is limited for each queue, not for the process",
-        "max_keepalive" => "a client's keep-alive is not limited",
-        "max_qos" | "maximum_qos" | "upgrade_outgoing_qos" => {
-            "the publisher and the subscriber choose the QoS"
-        }
-        "max_topic_alias" | "max_topic_alias_broker" => "a client may use 64 topic aliases, and is sent none",
         "check_retain_source" => "a retained message stays when its publisher loses its rights",
-        "retain_available" => "retained messages are always available",
         "allow_duplicate_messages" => "a client with overlapping subscriptions gets a message once",
-        "allow_zero_length_clientid" | "auto_id_prefix" | "listener_auto_id_prefix" => {
-            "a client without an id gets one that begins with auto-"
-        }
-        "accept_protocol_versions" => "MQTT 3.1, 3.1.1 and 5 are all accepted",
-        "sys_interval" => "$SYS is updated every 10 s",
         "tls_version" => "only TLS 1.2 and 1.3 are supported",
         "dhparamfile" => "key exchange uses elliptic curves",
         "disable_client_cert_date_checks" => "an expired client certificate is always refused",
         "http_dir" | "enable_control_api" => "only MQTT is served",
         _ => return None,
     })
-}
-
-/// Mosquitto changes its user only if it was started as root.
-fn is_root() -> bool {
-    #[cfg(unix)]
-    return rustix::process::geteuid().is_root();
-    #[cfg(not(unix))]
-    return false;
 }

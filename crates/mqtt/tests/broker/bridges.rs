@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::client::{Client, clean, persistent, text};
-use crate::site::{Listener, Site, alone, configured, numbers, wait};
+use crate::site::{Listener, Site, configured, numbers, wait};
 
 const VERSIONS: [&str; 2] = ["mqttv311", "mqttv50"];
 
@@ -23,7 +23,12 @@ struct Far {
 
 impl Far {
     async fn start() -> Arc<Self> {
-        Arc::new(Self { broker: alone().await, connections: Mutex::new(Some(JoinSet::new())) })
+        Self::with_directives("").await
+    }
+
+    async fn with_directives(directives: &str) -> Arc<Self> {
+        let broker = Site::new().listener_with(None, configured(directives)).await;
+        Arc::new(Self { broker, connections: Mutex::new(Some(JoinSet::new())) })
     }
 
     fn set_reachable(&self, is_reachable: bool) {
@@ -83,6 +88,55 @@ async fn state_is_shown_at_both_brokers() {
         assert_eq!(client.rest().await, ["1", "0"]);
     }
     assert_eq!(near.stats().bridges, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn absent_clients_learn_that_the_bridge_is_connected_again() {
+    let (mut site, far) = (Site::new(), Far::start().await);
+    let near = site.listener_with(None, far.bridge(VERSIONS[0], "topic a")).await;
+    for broker in [&near, &far.broker] {
+        let topic = "$SYS/broker/connection/house/state";
+        let mut client = Client::subscriber(broker, persistent("monitor"), topic, Level1).await;
+        assert_eq!(client.rest().await, ["1"]);
+        client.disconnect().await;
+    }
+    far.set_reachable(false);
+    wait(5).await;
+    far.set_reachable(true);
+    wait(5).await;
+    for broker in [&near, &far.broker] {
+        assert_eq!(Client::resume(broker, "monitor").await.rest().await, ["0", "1"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn bridge_adapts_to_the_limits_of_the_other_broker() {
+    for (version, limits, own, expected) in [
+        ("mqttv50", "retain_available false", "", 3),
+        ("mqttv50", "max_qos 1", "", 3),
+        ("mqttv50", "max_qos 0\nretain_available false", "", 3),
+        ("mqttv50", "accept_protocol_versions 4", "", 3),
+        ("mqttv50", "max_packet_size 200", "", 2),
+        ("mqttv311", "max_packet_size 200", "bridge_max_packet_size 200", 2),
+    ] {
+        let (mut site, far) = (Site::new(), Far::with_directives(limits).await);
+        far.set_reachable(false);
+        let near = site.listener_with(None, far.bridge(version, &format!("topic # out 2\n{own}"))).await;
+        let mut reader = Client::open(&far.broker);
+        // A CONNECT and a SUBSCRIBE to `+` in MQTT 3.1.1, which each of these brokers accepts.
+        reader.send_bytes(b"\x10\x0c\0\x04MQTT\x04\x02\0\0\0\0\x82\x06\0\x01\0\x01+\0").await;
+        let mut local = Client::connect(&near, clean("local")).await;
+        local.publish("a", "marker", Level2).await;
+        local.publish("b", format!("marker{}", "x".repeat(300)), Level2).await;
+        far.set_reachable(true);
+        wait(10).await;
+        local.retain("c", "marker").await;
+        wait(10).await;
+        reader.send_bytes(b"\xe0\0").await;
+        let count = reader.bytes().await.windows(6).filter(|window| window == b"marker").count();
+        assert_eq!((count, near.stats().bridges), (expected, 1), "{limits}");
+        assert_eq!(near.stats().lost, 3 - expected as u64, "{limits}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,6 +5,7 @@ use std::time::Duration;
 use mqtt_proto::QoS::{Level0, Level1, Level2};
 use mqtt_proto::v5::UserProperty;
 use peerchannel::History;
+use peerchannel_mqtt::{Broker, BrokerOptions};
 
 use crate::client::{Client, clean, persistent, text};
 use crate::protocol::with_will;
@@ -218,4 +219,19 @@ async fn messages_flow_within_a_second_of_a_failover() {
     assert!(failed.elapsed().as_millis() < 1000, "{:?}", failed.elapsed());
     wait(30).await;
     assert_eq!((subscriber.rest().await, second.stats().lost), (Vec::new(), 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn listener_can_wait_for_its_cluster_before_it_serves() {
+    let mut site = Site::new();
+    let first = site.listener(None).await;
+    Client::connect(&first, clean("lamp")).await.retain("state", "on").await;
+    site.isolate(&first);
+    let mesh = site.join_with(None).await;
+    let options = BrokerOptions::default().neighbor_timeout(Duration::from_secs(90));
+    let (second, ()) = tokio::join!(Broker::start(&mesh, options), async {
+        wait(30).await;
+        site.heal();
+    });
+    assert_eq!(second.unwrap().stats().retained, 1);
 }

@@ -1,12 +1,14 @@
 //! The TCP connection and TLS handshake of a bridge.
 
+use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::sign::SingleCertAndKey;
 use rustls::{CertificateError, ClientConfig, RootCertStore};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio::task::spawn_blocking;
 use tokio_rustls::TlsConnector;
 
@@ -34,7 +36,7 @@ pub(super) async fn open(
     }
     let config = load(&conf.tls).await.map_err(|error| error.to_string())?;
     let (host, port) = &conf.addresses[index];
-    let stream = TcpStream::connect((host.as_str(), *port)).await.map_err(|error| error.to_string())?;
+    let stream = connect((host, *port), conf.source).await.map_err(|error| error.to_string())?;
     let _ = stream.set_nodelay(true);
     let Some(config) = config else { return Ok(Box::new(stream)) };
     let name = ServerName::try_from(host.clone()).map_err(|_| "its address is no valid name for TLS")?;
@@ -53,6 +55,22 @@ pub(super) async fn open(
             Err(format!("the TLS handshake failed: {error}{advice}"))
         }
     }
+}
+
+async fn connect(target: (&str, u16), source: Option<IpAddr>) -> io::Result<TcpStream> {
+    let Some(source) = source else { return TcpStream::connect(target).await };
+    let mut failure = io::Error::other("it has no address in the family of bridge_bind_address");
+    for address in lookup_host(target).await?.filter(|address| address.is_ipv4() == source.is_ipv4()) {
+        let socket = if source.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket
+            .bind((source, 0).into())
+            .map_err(|error| io::Error::other(format!("bridge_bind_address {source}: {error}")))?;
+        match socket.connect(address).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
 }
 
 async fn load(conf: &TlsConf) -> Result<Option<ClientConfig>, StartError> {

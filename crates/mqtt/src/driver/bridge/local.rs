@@ -86,7 +86,7 @@ impl Local {
         state: Option<&TopicName>,
     ) -> Result<(), String> {
         if let Some(topic) = state {
-            self.send(Publish { retain: true, ..Publish::new(QosPid::Level0, topic.clone(), "0".into()) });
+            self.send_state(topic, "0");
         }
         if self.subscribe(conf, QoS::Level2, RetainHandling::DoNotSend) {
             // Messages that arrive meanwhile are not acknowledged, and so come again.
@@ -95,6 +95,12 @@ impl Local {
         self.send(Disconnect::new_normal());
         while self.receive().await.is_ok() {}
         Ok(())
+    }
+
+    /// Publishes whether the bridge is connected. The listener answers with a PUBACK.
+    pub(super) fn send_state(&mut self, topic: &TopicName, state: &'static str) {
+        let message = Publish::new(QosPid::Level1(Pid::default()), topic.clone(), state.into());
+        self.send(Publish { retain: true, ..message });
     }
 
     pub(super) fn send(&mut self, packet: impl Into<Packet>) {

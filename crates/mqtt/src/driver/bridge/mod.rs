@@ -77,7 +77,7 @@ pub(super) async fn start(
             policy,
             conf: conf.clone(),
             dialer: options.dialer.clone(),
-            is_private: conf.tries_private && conf.version == Version::V3,
+            will_qos: QoS::Level1,
         };
         let host = bridge.turn();
         if let Some(host) = &host {
@@ -90,10 +90,23 @@ pub(super) async fn start(
 struct Bridge {
     shared: Arc<Shared>,
     policy: PolicyId,
+    /// The settings, without what the other broker has refused.
     conf: BridgeConf,
     dialer: Option<Dialer>,
-    /// Whether the CONNECT has Mosquitto's flag for bridges.
-    is_private: bool,
+    will_qos: QoS,
+}
+
+/// Why a connection was not established.
+enum Setback {
+    /// The other broker has refused something that the next CONNECT leaves out.
+    Adapted,
+    Failed(String),
+}
+
+impl From<String> for Setback {
+    fn from(problem: String) -> Self {
+        Self::Failed(problem)
+    }
 }
 
 /// The names that depend on the host's.
@@ -161,7 +174,7 @@ impl Bridge {
     async fn stay_connected(&mut self, names: &Names) {
         let (mut index, mut delay, mut last_problem) = (0, self.conf.restart.0, String::new());
         loop {
-            let (began, was_private) = (Instant::now(), self.is_private);
+            let began = Instant::now();
             let (host, port) = self.conf.addresses[index].clone();
             let (bridge, address) = (self.conf.name.clone(), format!("{host}:{port}"));
             let problem = match timeout(CONNECT_TIMEOUT, self.connect(index, names)).await {
@@ -180,10 +193,14 @@ impl Bridge {
                     index = if self.conf.is_round_robin { index + 1 } else { 0 };
                     problem
                 }
-                Ok(Err(_)) if was_private != self.is_private => continue,
-                failed => {
+                Ok(Err(Setback::Adapted)) => continue,
+                Ok(Err(Setback::Failed(problem))) => {
                     index += 1;
-                    failed.ok().and_then(Result::err).unwrap_or_else(|| "there is no answer".to_owned())
+                    problem
+                }
+                Err(_) => {
+                    index += 1;
+                    "there is no answer".to_owned()
                 }
             };
             if problem != last_problem {
@@ -211,32 +228,11 @@ impl Bridge {
         }
     }
 
-    async fn connect(&mut self, index: usize, names: &Names) -> Result<Relay, String> {
+    async fn connect(&mut self, index: usize, names: &Names) -> Result<Relay, Setback> {
         let stream = dial::open(&self.conf, index, self.dialer.as_ref()).await?;
-        let mut remote = Remote::new(stream, self.conf.version, super::packet_max(self.shared.mesh()));
-        let connack = match remote.connect(self.remote_connect(names), self.is_private).await {
-            Ok(connack) => connack,
-            Err(HandshakeError::Version) if self.is_private => {
-                self.is_private = false;
-                return Err("the other broker is no Mosquitto".to_owned());
-            }
-            Err(HandshakeError::Version) => {
-                return Err(
-                    "the other broker refuses the MQTT version: see bridge_protocol_version".to_owned()
-                );
-            }
-            Err(HandshakeError::Closed) if self.is_private => {
-                return Err("the other broker closes the connection: check that the port takes TLS if the bridge uses \
-                            it, and set try_private false unless the broker is a Mosquitto"
-                    .to_owned());
-            }
-            Err(HandshakeError::Closed) => {
-                return Err(
-                    "the other broker closes the connection: check whether its port takes TLS".to_owned()
-                );
-            }
-            Err(HandshakeError::Other(problem)) => return Err(problem),
-        };
+        let mut remote = Remote::new(stream, &self.conf, super::packet_max(self.shared.mesh()));
+        let connected = remote.connect(self.remote_connect(names), self.is_private()).await;
+        let connack = connected.map_err(|error| self.adapt(error))?;
         let mut connect = self.local_connect(names);
         connect.properties.receive_max = match self.conf.version {
             Version::V3 => Some(V3_WINDOW),
@@ -244,7 +240,58 @@ impl Bridge {
         };
         connect.last_will = names.state.clone().map(state_will);
         let local = Local::connect(&self.shared, self.policy, &self.conf, connect).await?;
-        Relay::new(local, remote, (&self.conf, names.state.as_ref()), &connack)
+        Ok(Relay::new(local, remote, (&self.conf, names.state.as_ref()), &connack)?)
+    }
+
+    /// Returns whether the CONNECT has Mosquitto's flag for bridges.
+    fn is_private(&self) -> bool {
+        self.conf.tries_private && self.conf.version == Version::V3
+    }
+
+    /// Gives up what the other broker has refused, as Mosquitto does. Each setting is given up only once.
+    fn adapt(&mut self, error: HandshakeError) -> Setback {
+        let bridge = self.conf.name.clone();
+        match error {
+            HandshakeError::Version if self.conf.version == Version::V5 => {
+                tracing::warn!(
+                    bridge,
+                    "an MQTT bridge uses MQTT 3.1.1, because the other broker refuses MQTT 5"
+                );
+                self.conf.version = Version::V3;
+            }
+            HandshakeError::Version if self.is_private() => self.conf.tries_private = false,
+            HandshakeError::Retain if self.conf.sends_retain => {
+                tracing::warn!(
+                    bridge,
+                    "an MQTT bridge clears the retain flag, because the other broker refuses it"
+                );
+                self.conf.sends_retain = false;
+            }
+            HandshakeError::Qos if self.will_qos > QoS::Level0 => self.will_qos = QoS::Level0,
+            error => return Setback::Failed(self.explain(error)),
+        }
+        Setback::Adapted
+    }
+
+    fn explain(&self, error: HandshakeError) -> String {
+        let text = match error {
+            HandshakeError::Version => {
+                "the other broker refuses the MQTT version: see bridge_protocol_version"
+            }
+            HandshakeError::Retain | HandshakeError::Qos => {
+                "the other broker refuses the will: set notifications_local_only true"
+            }
+            HandshakeError::Closed if self.is_private() => {
+                "the other broker closes the connection: check that the port takes TLS if the bridge uses it, and set \
+                 try_private false unless the broker is a Mosquitto"
+            }
+            HandshakeError::Closed => {
+                "the other broker closes the connection: check whether its port takes TLS, and set \
+                 bridge_outgoing_retain false if it retains nothing"
+            }
+            HandshakeError::Other(problem) => return problem,
+        };
+        text.to_owned()
     }
 
     fn local_connect(&self, names: &Names) -> Connect {
@@ -265,7 +312,8 @@ impl Bridge {
             conf.session_expiry_s.or((!conf.is_clean).then_some(u32::MAX));
         connect.properties.max_packet_size = super::packet_max(self.shared.mesh()).try_into().ok();
         if let Some(topic) = names.state.clone().filter(|_| !conf.notifies_only_locally) {
-            connect.last_will = Some(LastWill { retain: conf.sends_retain, ..state_will(topic) });
+            connect.last_will =
+                Some(LastWill { qos: self.will_qos, retain: conf.sends_retain, ..state_will(topic) });
         }
         connect
     }

@@ -6,8 +6,7 @@ use std::task::Poll;
 
 use bytes::Buf as _;
 use mqtt_proto::v5::{
-    Connack, Packet, Puback, Publish, Pubrec, PubrecReasonCode, RetainHandling, Subscribe,
-    SubscriptionOptions, Unsubscribe,
+    Connack, Packet, Puback, Publish, RetainHandling, Subscribe, SubscriptionOptions, Unsubscribe,
 };
 use mqtt_proto::{Pid, QoS, QosPid, TopicFilter, TopicName};
 use tokio::time::sleep_until;
@@ -26,9 +25,15 @@ pub(super) struct Relay {
     name: String,
     rules: Vec<Rule>,
     sends_retain: bool,
+    /// The highest QoS that the other broker takes.
+    qos_max: QoS,
+    /// Whether this listener has yet to acknowledge the bridge's state. That is its first PUBACK.
+    awaits_local_state: bool,
+    /// The packet identifier of the bridge's state, until the other broker has acknowledged it.
+    remote_state: Option<Pid>,
     /// The filters of the subscriptions that the other broker has yet to answer.
     subscribing: BTreeMap<Pid, TopicFilter>,
-    /// Whether the next local message waits, because a request has its packet identifier.
+    /// Whether the next local message waits, because a request has its packet identifier or its place in the window.
     is_blocked: bool,
 }
 
@@ -46,16 +51,19 @@ impl Relay {
                 engine.bridges().forget_inbound(local.id());
             }
         });
+        let qos_max = properties.max_qos.unwrap_or(QoS::Level2);
         let mut relay = Self {
             local,
             remote,
             name: conf.name.clone(),
             rules: conf.rules.clone(),
             sends_retain: conf.sends_retain && properties.retain_available != Some(false),
+            qos_max,
+            awaits_local_state: state.is_some(),
+            remote_state: None,
             subscribing: BTreeMap::new(),
             is_blocked: false,
         };
-        let qos_max = properties.max_qos.unwrap_or(QoS::Level2);
         relay.local.subscribe(conf, qos_max, RetainHandling::SendAtSubscribe);
         // Sessions count up from 1, so these identifiers are rarely in use.
         let mut pid = Pid::default();
@@ -79,14 +87,23 @@ impl Relay {
             }
         }
         if let Some(topic) = state {
-            let connected =
-                Publish { retain: true, ..Publish::new(QosPid::Level0, topic.clone(), "1".into()) };
-            relay.local.send(connected.clone());
+            relay.local.send_state(topic, "1");
             if !conf.notifies_only_locally {
-                relay.send(Publish { retain: relay.sends_retain, ..connected }.into())?;
+                relay.send_state(topic, pid - 1)?;
             }
         }
         Ok(relay)
+    }
+
+    fn send_state(&mut self, topic: &TopicName, pid: Pid) -> Result<(), String> {
+        let mut message = Publish::new(QosPid::Level0, topic.clone(), "1".into());
+        message.retain = self.sends_retain;
+        if self.qos_max > QoS::Level0 {
+            message.qos_pid = QosPid::Level1(pid);
+            self.remote_state = Some(pid);
+            self.remote.reserve(pid);
+        }
+        self.send(message.into())
     }
 
     /// Runs until a connection fails, and returns why.
@@ -152,6 +169,10 @@ impl Relay {
                 self.local.send(publish);
                 return Ok(());
             }
+            Packet::Puback(puback) if self.remote_state == Some(puback.pid) => {
+                self.remote_state = None;
+                return Ok(());
+            }
             Packet::Suback(suback) => {
                 let filter = self.subscribing.remove(&suback.pid);
                 if let Some((filter, code)) =
@@ -179,6 +200,10 @@ impl Relay {
             Packet::Publish(publish) => self.forward(publish),
             // The engine has logged the subscriptions that it refuses.
             Packet::Suback(_) => Ok(()),
+            Packet::Puback(_) if self.awaits_local_state => {
+                self.awaits_local_state = false;
+                Ok(())
+            }
             Packet::Disconnect(disconnect) => Err(format!("{}: {:?}", local::CLOSED, disconnect.reason_code)),
             acknowledgement => {
                 self.report_refusal(&acknowledgement, "this listener");
@@ -187,28 +212,40 @@ impl Relay {
         }
     }
 
-    fn forward(&mut self, publish: Publish) -> Result<(), String> {
-        let (qos_pid, topic) = (publish.qos_pid, publish.topic_name.clone());
-        if qos_pid.pid().is_some_and(|pid| !self.remote.reserve(pid)) {
+    fn forward(&mut self, mut publish: Publish) -> Result<(), String> {
+        let (local_qos, topic) = (publish.qos_pid, publish.topic_name.clone());
+        // A message can have been queued before the other broker's limit was known. The engine takes a PUBACK for any QoS.
+        publish.qos_pid = match (local_qos, self.qos_max) {
+            (_, QoS::Level0) => QosPid::Level0,
+            (QosPid::Level2(pid), QoS::Level1) => QosPid::Level1(pid),
+            _ => local_qos,
+        };
+        let remote_pid = publish.qos_pid.pid();
+        if remote_pid.is_some_and(|pid| self.remote_state.is_some() || !self.remote.reserve(pid)) {
             self.is_blocked = true;
             return Ok(());
         }
-        let retain = publish.retain && self.sends_retain;
+        publish.dup &= remote_pid.is_some();
+        publish.retain &= self.sends_retain;
         let problem = match rule::map(&self.rules, Direction::Out, &topic) {
-            Some(topic_name) => match self.remote.send(Publish { topic_name, retain, ..publish }.into()) {
-                Ok(()) => return Ok(()),
-                Err(SendError::TooLarge) => "exceeds the other broker's Maximum Packet Size",
+            Some(topic_name) => match self.remote.send(Publish { topic_name, ..publish }.into()) {
+                Ok(()) if remote_pid.is_some() => return Ok(()),
+                Ok(()) => None,
+                Err(SendError::TooLarge) => Some("exceeds the other broker's Maximum Packet Size"),
                 Err(SendError::Failed(problem)) => return Err(problem),
             },
-            None => "has no valid topic at the other broker",
+            None => Some("has no valid topic at the other broker"),
         };
-        self.report_loss(format_args!("the one on {:?} {problem}", &*topic));
-        match qos_pid {
-            QosPid::Level0 => return Ok(()),
-            QosPid::Level1(pid) => self.local.send(Puback::new_success(pid)),
-            QosPid::Level2(pid) => self.local.send(Pubrec::new(pid, PubrecReasonCode::UnspecifiedError)),
+        if let Some(problem) = problem {
+            self.report_loss(format_args!("the one on {:?} {problem}", &*topic));
         }
-        qos_pid.pid().into_iter().for_each(|pid| self.remote.release(pid));
+        // The other broker will not acknowledge it.
+        if let Some(pid) = local_qos.pid() {
+            self.local.send(Puback::new_success(pid));
+        }
+        if let Some(pid) = remote_pid {
+            self.remote.release(pid);
+        }
         Ok(())
     }
 

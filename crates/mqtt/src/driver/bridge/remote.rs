@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::wire::Wire;
 use crate::codec::{self, Frame, Version};
 use crate::driver::connection::Stream;
+use crate::mosquitto::bridge::BridgeConf;
 
 /// Maximum size of a CONNACK in bytes.
 const CONNACK_MAX: usize = 256 << 10;
@@ -27,6 +28,10 @@ const HEAD_MAX: usize = 5 + 2 + 65_535 + 2;
 pub(super) enum HandshakeError {
     /// The broker refuses the protocol level.
     Version,
+    /// The broker refuses the will, because it is retained.
+    Retain,
+    /// The broker refuses the QoS of the will.
+    Qos,
     /// The broker has closed the connection without an answer.
     Closed,
     Other(String),
@@ -53,6 +58,8 @@ pub(super) struct Remote {
     client: client::Connection<client::role::Client>,
     version: Version,
     packet_max: usize,
+    /// The size of the largest message that the broker takes, if it may not announce that.
+    publish_max: Option<usize>,
     /// Bytes of a dropped message that have yet to be discarded.
     discarding: usize,
     /// The packet identifiers whose PUBREL was sent.
@@ -62,13 +69,15 @@ pub(super) struct Remote {
 }
 
 impl Remote {
-    pub(super) fn new(stream: Box<dyn Stream>, version: Version, packet_max: usize) -> Self {
+    pub(super) fn new(stream: Box<dyn Stream>, conf: &BridgeConf, packet_max: usize) -> Self {
+        let version = conf.version;
         let protocol = if version == Version::V5 { client::Version::V5_0 } else { client::Version::V3_1_1 };
         Self {
             wire: Wire::new(stream),
             client: client::Connection::new(protocol),
             version,
             packet_max,
+            publish_max: conf.packet_max,
             discarding: 0,
             releasing: BTreeSet::new(),
             ping_at: None,
@@ -112,6 +121,8 @@ impl Remote {
         match connack.reason_code {
             ConnectReasonCode::Success => {}
             ConnectReasonCode::UnsupportedProtocolVersion => return Err(HandshakeError::Version),
+            ConnectReasonCode::RetainNotSupported => return Err(HandshakeError::Retain),
+            ConnectReasonCode::QoSNotSupported => return Err(HandshakeError::Qos),
             code @ (ConnectReasonCode::BadUserNameOrPassword | ConnectReasonCode::NotAuthorized) => {
                 let problem =
                     format!("the other broker answers {code:?}: check remote_username and remote_password");
@@ -148,11 +159,16 @@ impl Remote {
             self.reserve(pubrel.pid);
         }
         let invalid = || SendError::Failed("a packet cannot be encoded".to_owned());
+        let is_publish = matches!(packet, Packet::Publish(_));
         let encoded = match self.version {
             Version::V5 => packet.encode().ok(),
             Version::V3 => downgrade(packet).and_then(|packet| packet.encode().ok()),
         };
-        let packet = parse(encoded.ok_or_else(invalid)?.as_ref(), self.version).ok_or_else(invalid)?;
+        let encoded = encoded.ok_or_else(invalid)?;
+        if is_publish && self.publish_max.is_some_and(|max| encoded.as_ref().len() > max) {
+            return Err(SendError::TooLarge);
+        }
+        let packet = parse(encoded.as_ref(), self.version).ok_or_else(invalid)?;
         let events = self.client.send(packet);
         if events.iter().any(|event| matches!(event, Event::NotifyError(MqttError::PacketTooLarge))) {
             return Err(SendError::TooLarge);

@@ -1,0 +1,151 @@
+//! Tests of the directives of `mosquitto.conf` that limit what clients may do.
+
+use std::time::Duration;
+
+use mqtt_proto::QoS::{self, Level0, Level1, Level2};
+use mqtt_proto::v5::{Connect, Packet, Publish, SubscriptionOptions};
+use mqtt_proto::{Protocol, v3};
+use tokio::time::timeout;
+
+use crate::client::{Client, clean, persistent};
+use crate::protocol::with_will;
+use crate::site::{Listener, Site, configured, wait};
+
+async fn listener(directives: &str) -> Listener {
+    Site::new().listener_with(None, configured(directives)).await
+}
+
+async fn reason_code(listener: &Listener, connect: Connect) -> u8 {
+    Client::try_connect(listener, connect).await.1.reason_code as u8
+}
+
+fn connect_v3(keep_alive: u16) -> Vec<u8> {
+    let connect = v3::Connect { protocol: Protocol::V311, ..v3::Connect::new("old".into(), keep_alive) };
+    v3::Packet::from(connect).encode().unwrap().as_ref().to_vec()
+}
+
+/// Returns how many of 300 messages a client of MQTT 3 gets before it acknowledges any.
+async fn flights_to_v3(directives: &str, qos: QoS) -> usize {
+    let listener = listener(directives).await;
+    let mut reader = Client::open(&listener);
+    reader.send_bytes(&[&connect_v3(0)[..], b"\x82\x06\0\x01\0\x01t\x02"].concat()).await;
+    wait(1).await;
+    let mut publisher = Client::connect(&listener, clean("publisher")).await;
+    for _ in 0..300 {
+        publisher.publish("t", "marker", qos).await;
+    }
+    reader.send_bytes(b"\xe0\0").await;
+    reader.bytes().await.windows(6).filter(|window| window == b"marker").count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_without_flow_control_gets_as_many_messages_at_a_time_as_configured() {
+    for (directives, qos, expected) in [
+        ("", Level1, 256),
+        ("", Level2, 20),
+        ("max_inflight_messages 1", Level1, 1),
+        ("max_inflight_messages 30", Level2, 30),
+        ("max_inflight_messages 0", Level2, 256),
+        ("max_inflight_bytes 1", Level1, 1),
+    ] {
+        assert_eq!(flights_to_v3(directives, qos).await, expected, "{directives}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn keep_alive_is_lowered_or_refused() {
+    let listener = listener("max_keepalive 10").await;
+    let (mut client, connack) = Client::try_connect(&listener, clean("new")).await;
+    assert_eq!(connack.properties.server_keep_alive, Some(10));
+    assert_eq!(client.dismissal().await, 0x8d);
+    let mut old = Client::open(&listener);
+    old.send_bytes(&connect_v3(11)).await;
+    assert_eq!(old.bytes().await, b"\x20\x02\0\x02");
+}
+
+#[tokio::test(start_paused = true)]
+async fn retain_can_be_unavailable() {
+    let listener = listener("retain_available false").await;
+    assert_eq!(reason_code(&listener, with_will(clean("a"), 0)).await, 0x9a);
+    let (mut client, connack) = Client::try_connect(&listener, clean("a")).await;
+    assert_eq!(connack.properties.retain_available, Some(false));
+    let message = Publish { retain: true, ..client.message("t", "x", Level0) };
+    client.send(message).await;
+    assert_eq!(client.dismissal().await, 0x9a);
+}
+
+#[tokio::test(start_paused = true)]
+async fn forgotten_session_expires() {
+    let listener = listener("persistent_client_expiration 1h").await;
+    let (client, connack) = Client::try_connect(&listener, persistent("a")).await;
+    assert_eq!(connack.properties.session_expiry_interval, Some(3600));
+    client.disconnect().await;
+    wait(3590).await;
+    assert_eq!(listener.stats().sessions, 1);
+    wait(20).await;
+    assert_eq!(listener.stats().sessions, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_are_limited_but_may_replace_their_own_connection() {
+    for directives in ["global_max_connections 1", "global_max_clients 1", "max_connections 1"] {
+        let listener = listener(directives).await;
+        let _first = Client::connect(&listener, clean("a")).await;
+        assert_eq!(reason_code(&listener, clean("b")).await, 0x97, "{directives}");
+        Client::connect(&listener, clean("a")).await.disconnect().await;
+        assert_eq!(reason_code(&listener, clean("b")).await, 0, "{directives}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn listener_limits_the_qos_the_aliases_and_the_version() {
+    let listener = listener("max_qos 0\nmax_topic_alias 2\naccept_protocol_versions 3, 5").await;
+    assert_eq!(reason_code(&listener, with_will(clean("a"), 0)).await, 0x9b);
+    let (mut client, connack) = Client::try_connect(&listener, clean("a")).await;
+    assert_eq!((connack.properties.max_qos, connack.properties.topic_alias_max), (Some(Level0), Some(2)));
+    assert_eq!(client.subscribe("t", SubscriptionOptions::new(Level2)).await as u8, 0);
+    let message = client.message("t", "x", Level1);
+    client.send(message).await;
+    assert_eq!(client.dismissal().await, 0x9b);
+
+    let mut client = Client::connect(&listener, clean("a")).await;
+    let mut message = client.message("t", "x", Level0);
+    message.properties.topic_alias = Some(3);
+    client.send(message).await;
+    assert_eq!(client.dismissal().await, 0x94);
+
+    let mut old = Client::open(&listener);
+    old.send_bytes(&connect_v3(0)).await;
+    assert_eq!(old.bytes().await, b"\x20\x02\0\x01");
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_without_an_id_is_refused_or_gets_the_prefix() {
+    assert_eq!(reason_code(&listener("allow_zero_length_clientid false").await, clean("")).await, 0x85);
+    let (_, connack) = Client::try_connect(&*listener("auto_id_prefix guest-").await, clean("")).await;
+    assert!(connack.properties.assigned_client_id.unwrap().starts_with("guest-"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn message_can_be_upgraded_to_the_qos_of_the_subscription() {
+    let listener = listener("upgrade_outgoing_qos true").await;
+    let mut client = Client::subscriber(&listener, clean("a"), "t", Level1).await;
+    client.publish("t", "x", Level0).await;
+    assert_eq!(client.receive().await.qos_pid.qos(), Level1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sys_topics_are_updated_at_the_configured_interval() {
+    for (seconds, expected) in [(0, 0), (2, 16), (60, 1)] {
+        let listener = listener(&format!("sys_interval {seconds}")).await;
+        let mut client = Client::subscriber(&listener, clean("a"), "$SYS/broker/uptime", Level0).await;
+        let mut count = 0;
+        let read = async {
+            while let Some(Packet::Publish(_)) = client.next().await {
+                count += 1;
+            }
+        };
+        assert!(timeout(Duration::from_secs(30), read).await.is_err());
+        assert_eq!(count, expected, "{seconds}");
+    }
+}
