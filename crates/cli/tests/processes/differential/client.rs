@@ -5,7 +5,7 @@ use std::io::{self, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use super::script::{Action, Message, uses_version_5};
+use super::script::{Action, Message, READINGS, uses_version_5};
 
 const CONNECT: u8 = 0x10;
 const CONNACK: u8 = 0x20;
@@ -76,6 +76,18 @@ impl Client {
             Action::Subscribe { filter, options } => self.request(SUBSCRIBE, filter, &[*options]),
             Action::Unsubscribe(filter) => self.request(UNSUBSCRIBE, filter, &[]),
             Action::Publish(message) => self.publish(message),
+            Action::Reconnect { count, is_persistent } => {
+                for number in 0..*count {
+                    self.publish(&Message { qos: 0, ..plain(READINGS, number.to_string()) });
+                    self.send(DISCONNECT, &[]);
+                    self.open(address, (!is_persistent, *is_persistent), None);
+                }
+                self.subscribe_to_markers();
+            }
+            Action::TakeOver { is_persistent } => {
+                let _half_open = self.stream.take();
+                self.connect(address, (!is_persistent, *is_persistent), None);
+            }
             Action::Burst { topic, count } => {
                 for number in 0..*count {
                     self.publish(&plain(topic, format!("burst {number}")));
@@ -119,7 +131,23 @@ impl Client {
         self.stream = None;
     }
 
-    fn connect(&mut self, address: &str, (is_clean, is_persistent): (bool, bool), will: Option<&Message>) {
+    fn connect(&mut self, address: &str, session: (bool, bool), will: Option<&Message>) {
+        if !self.open(address, session, will) {
+            self.subscribe_to_markers();
+        }
+    }
+
+    fn subscribe_to_markers(&mut self) {
+        self.request(SUBSCRIBE, &self.marker_topic(), &[1]);
+    }
+
+    /// Opens a connection, and returns whether its session existed.
+    fn open(
+        &mut self,
+        address: &str,
+        (is_clean, is_persistent): (bool, bool),
+        will: Option<&Message>,
+    ) -> bool {
         let stream = TcpStream::connect(address).unwrap();
         stream.set_nodelay(true).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -141,9 +169,7 @@ impl Client {
         assert_eq!(kind, CONNACK);
         let is_present = connack[0] == 1;
         self.observations.push(Observation::Connected { is_present, code: connack[1] });
-        if !is_present {
-            self.request(SUBSCRIBE, &self.marker_topic(), &[1]);
-        }
+        is_present
     }
 
     /// Sends a last packet, and waits until the broker has closed the connection.

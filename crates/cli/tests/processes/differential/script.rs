@@ -32,6 +32,11 @@ const TOPICS: [&str; 6] = ["t/a", "t/b/1", "t/b/2", "t/c", "t/c/d/e", "t/c/"];
 /// Difference: these do not overlap, because Mosquitto may send a message once for each subscription.
 const FILTERS: [&str; 4] = ["t/a", "t/b/+", "t/c/#", "t/will/+"];
 
+/// The topic of the messages between quick reconnects. Only client 0 reads it, so their publisher gets no packet that it
+/// would have to acknowledge.
+pub(super) const READINGS: &str = "t/readings";
+const RECONNECTS: usize = 30;
+
 const STEPS: usize = 150;
 
 /// A burst exceeds a listener's Receive Maximum.
@@ -63,6 +68,15 @@ pub(super) enum Action {
     },
     Unsubscribe(&'static str),
     Publish(Message),
+    /// Publishes with QoS 0, disconnects and connects again, this many times, waiting only for each CONNACK.
+    Reconnect {
+        count: usize,
+        is_persistent: bool,
+    },
+    /// Connects again without ending the current connection, which stays half-open.
+    TakeOver {
+        is_persistent: bool,
+    },
     Burst {
         topic: &'static str,
         count: usize,
@@ -138,6 +152,8 @@ fn act(rng: &mut ChaCha8Rng, client: usize, is_persistent: bool, number: usize) 
         8..14 => Action::Fail,
         14 if uses_version_5(client) && is_persistent => Action::Expire,
         15..17 => Action::Burst { topic, count: BURST },
+        90..95 if client == 1 || client == 2 => Action::Reconnect { count: RECONNECTS, is_persistent },
+        95..100 => Action::TakeOver { is_persistent },
         17..22 => Action::Unsubscribe(filter),
         22..50 if uses_version_5(client) => {
             // Difference: No Local and Retain As Published are fixed, because Mosquitto keeps their first values.
