@@ -36,6 +36,13 @@ spec:
       labels: { app: mqtt }
     spec:
       automountServiceAccountToken: false
+      # Otherwise one node could take both brokers with it. Remove this on a cluster of one node.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: { app: mqtt }
       securityContext:
         runAsNonRoot: true
         fsGroup: 65532
@@ -55,6 +62,8 @@ spec:
             - --identity=/data/node.key
             - --store=/data/store
             - --mqtt-listen=:1883
+            # The cluster's DNS can cache an old list of pods for 30 s. A pod is not ready while it waits.
+            - --mqtt-neighbor-timeout=45s
             - --mqtt-password-file=/secrets/mqtt-users
           env:
             - { name: PEERCHANNEL_METRICS, value: ":9464" }

@@ -103,6 +103,30 @@ fn notify_systemd() {
     if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
         tracing::warn!(%error, "cannot notify systemd");
     }
+    if let Some(limit) = sd_notify::watchdog_enabled() {
+        // Ends with the process.
+        tokio::spawn(feed_watchdog(limit));
+    }
+}
+
+/// Tells systemd that the process is alive, several times within `WatchdogSec`, for as long as it is.
+#[cfg(unix)]
+async fn feed_watchdog(limit: Duration) {
+    loop {
+        if liveness().await.is_ok() {
+            // If this fails, systemd restarts the process and logs why.
+            let _ = sd_notify::notify(&[sd_notify::NotifyState::Watchdog]);
+        }
+        tokio::time::sleep(limit / 4).await;
+    }
+}
+
+/// Returns whether systemd expects signs of life.
+pub(crate) fn has_watchdog() -> bool {
+    #[cfg(unix)]
+    return sd_notify::watchdog_enabled().is_some();
+    #[cfg(not(unix))]
+    return false;
 }
 
 #[cfg(test)]

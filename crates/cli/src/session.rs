@@ -216,7 +216,7 @@ async fn join_with(
         () = stop.requested() => return Ok(None),
         () = slow => return Ok(None),
     };
-    if settings.general.metrics.is_some() {
+    if settings.general.metrics.is_some() || health::has_watchdog() {
         health::observe(&mesh);
     }
     if let Some(file) = password_file {

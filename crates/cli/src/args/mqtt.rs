@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args};
@@ -84,6 +85,9 @@ pub(crate) struct MqttOptions {
     /// Maximum number of sessions, connected or not; default: 100000
     #[arg(long, value_name = "N", help_heading = MQTT)]
     mqtt_max_sessions: Option<usize>,
+    /// Wait this long for another member at the start, before serving clients alone; default: 2s
+    #[arg(long, value_name = "TIME", help_heading = MQTT, value_parser = super::parse_duration)]
+    mqtt_neighbor_timeout: Option<Duration>,
 }
 
 /// A listener that the command is to start.
@@ -116,6 +120,10 @@ impl MqttOptions {
         words
     }
 
+    pub(crate) const fn has_conf(&self) -> bool {
+        self.mosquitto_conf.is_some()
+    }
+
     /// Returns the TCP addresses of the endpoints, except those of a `mosquitto.conf`.
     pub(crate) fn addresses(&self, default: &str) -> Vec<SocketAddr> {
         if self.mqtt_listen.is_empty() && self.mosquitto_conf.is_none() {
@@ -136,8 +144,13 @@ impl MqttOptions {
                 let needs = "the --mqtt-* options need --mqtt-listen ADDR:PORT";
                 return if self == Self::default() { Ok(None) } else { Err(Failure::usage(needs)) };
             }
-            let of_endpoints =
-                Self { mosquitto_conf: None, mqtt_copies: None, mqtt_max_sessions: None, ..self.clone() };
+            let of_endpoints = Self {
+                mosquitto_conf: None,
+                mqtt_copies: None,
+                mqtt_max_sessions: None,
+                mqtt_neighbor_timeout: None,
+                ..self.clone()
+            };
             if of_endpoints != Self::default() {
                 return Err(Failure::usage(
                     "the --mqtt-* options for users, certificates and proxies apply only to --mqtt-listen: \
@@ -152,6 +165,7 @@ impl MqttOptions {
         options = self.mqtt_crl.into_iter().fold(options, BrokerOptions::crl);
         options = self.mqtt_copies.into_iter().fold(options, BrokerOptions::copies);
         options = self.mqtt_max_sessions.into_iter().fold(options, BrokerOptions::max_sessions);
+        options = self.mqtt_neighbor_timeout.into_iter().fold(options, BrokerOptions::neighbor_timeout);
         if let Some(chain) = self.mqtt_cert {
             options = options.certificate(&chain, self.mqtt_key.as_ref().unwrap_or(&chain));
         }

@@ -1,10 +1,13 @@
 //! The `mqtt` command, which runs a member with an MQTT listener.
 
+#[cfg(target_os = "linux")]
+mod account;
+
 use std::time::Duration;
 
 use peerchannel::Mesh;
 use peerchannel::security::MemberRole;
-use peerchannel_mqtt::{Broker, BrokerOptions, BrokerStats, StartError};
+use peerchannel_mqtt::{Broker, BrokerOptions, BrokerStats, MosquittoConf, StartError};
 use tokio::time::sleep;
 
 use crate::args::tuning::{self, Tuned};
@@ -37,9 +40,14 @@ const STATS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs until a signal, or until the mesh refuses the credential.
 pub(super) async fn run(args: MqttArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
+    let has_conf = args.mqtt.has_conf();
     let plan = args.mqtt.build(Some(ENDPOINT))?.unwrap_or_default();
     let mut options = MeshOptions { default_name: Some(NAME), ..args.options };
     prepare(&mut options, &plan, settings, &stop)?;
+    if has_conf {
+        #[cfg(target_os = "linux")]
+        account::leave_root(plan.conf.user(), &needs(args.mesh.as_deref(), &options, &plan, settings))?;
+    }
     let Some(mesh) = session::join(args.mesh.as_deref(), options, settings, &mut stop).await? else {
         return Ok(());
     };
@@ -54,7 +62,7 @@ pub(super) async fn run(args: MqttArgs, settings: &Settings, mut stop: Stop) -> 
     let mut result = tokio::select! {
         () = stop.requested() => Ok(()),
         failure = watch_as_first(&mesh, events) => Err(failure),
-        result = report(&mesh, &broker, args.json) => result,
+        result = report(&mesh, &broker, &plan.conf, args.json) => result,
     };
     if args.json {
         result = result.and(say(&MqttLine::stats(&broker.stats()).text()));
@@ -104,6 +112,32 @@ pub(super) fn prepare(
     Ok(())
 }
 
+/// Returns the files and ports of a listener and its node.
+#[cfg(target_os = "linux")]
+fn needs(mesh: Option<&str>, options: &MeshOptions, plan: &MqttPlan, settings: &Settings) -> account::Needs {
+    let options = settings.complete(options.clone());
+    // The join reports any error.
+    let name = session::mesh_name(mesh, &options).ok();
+    let member_file = name.and_then(|name| crate::credential::member_file(&name, &options).ok().flatten());
+    let MeshOptions { ticket_file, password_file, ca, cert, key, key_password_file, listener, .. } = options;
+    let files =
+        [ticket_file, password_file, ca, cert, key, key_password_file, listener.ws_cert, listener.ws_key];
+    let addresses = [options.listen, listener.ws_listen, settings.general.metrics];
+
+    let mut needs = account::Needs::default();
+    needs.reads.extend(files.into_iter().flatten().chain(options.crl).chain(options.trust_history));
+    needs.reads.extend(plan.options.files().into_iter().map(Into::into));
+    // Each is replaced, or has further files beside it.
+    for file in [member_file, options.identity].into_iter().flatten() {
+        needs.writes.extend(std::path::absolute(file).ok().and_then(|file| Some(file.parent()?.to_owned())));
+    }
+    needs.writes.extend([options.store, options.state_dir, options.cache_dir].into_iter().flatten());
+    needs.writes.extend(plan.conf.unix_sockets().map(Into::into));
+    needs.ports.extend(addresses.into_iter().flatten().map(|address| address.port()));
+    needs.ports.extend(plan.options.ports());
+    needs
+}
+
 /// Starts a listener. Leaves the mesh if that fails, or if a signal interrupts it, which gives `None`.
 pub(super) async fn start(
     mesh: &Mesh,
@@ -136,9 +170,12 @@ pub(super) async fn start(
 }
 
 /// Prints the endpoints, and with `json` the counters whenever they have changed.
-async fn report(mesh: &Mesh, broker: &Broker, json: bool) -> Result<(), Failure> {
+async fn report(mesh: &Mesh, broker: &Broker, conf: &MosquittoConf, json: bool) -> Result<(), Failure> {
     if !json {
-        let endpoints: Vec<_> = broker.endpoints().iter().map(ToString::to_string).collect();
+        let mut endpoints: Vec<_> = broker.endpoints().iter().map(ToString::to_string).collect();
+        if endpoints.is_empty() {
+            endpoints.extend(conf.unix_sockets().map(|path| format!("{path:?}")));
+        }
         let name = mesh.mesh_name().as_str();
         let address = mesh.local_address();
         say(&format!(

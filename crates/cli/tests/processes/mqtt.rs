@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use serde_json::json;
 
@@ -214,6 +214,115 @@ fn each_listener_of_mosquitto_conf_has_its_own_users_and_rights() {
     let listener = start();
     let reader = client("mosquitto_sub", &ports(&listener)[1], &["-t", "#", "-C", "1"]);
     assert_eq!(run(reader, "", ONLINE).stdout.trim(), "public/a");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn root_becomes_the_user_of_mosquitto_conf_unless_that_would_lock_it_out() {
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+
+    if !rustix::process::geteuid().is_root() {
+        return skip(
+            "root_becomes_the_user_of_mosquitto_conf_unless_that_would_lock_it_out",
+            "it needs root",
+        );
+    }
+    let place = Place::open();
+    let shared = tempfile::tempdir_in("/tmp").unwrap();
+    fs::set_permissions(&shared, fs::Permissions::from_mode(0o777)).unwrap();
+    let store = shared.path().join("peerchannel.store");
+    let command_for = |user: &str| {
+        let conf = format!(
+            "{user}\nlistener 0 127.0.0.1\nallow_anonymous true\npersistence true\npersistence_location {}\n",
+            shared.path().display()
+        );
+        command(&["--mosquitto-conf", place.secret("mosquitto.conf", &conf).to_str().unwrap()])
+    };
+    let check = |user: &str, is_root: bool, note: &str| {
+        let mut listener = Proc::start("mqtt", command_for(user));
+        ports(&listener);
+        for task in fs::read_dir(format!("/proc/{}/task", listener.pid())).unwrap().flatten() {
+            // A thread may have ended since.
+            let Ok(status) = fs::read_to_string(task.path().join("status")) else { continue };
+            let ids = status.lines().filter(|line| line.starts_with("Uid:") || line.starts_with("Gid:"));
+            assert!(
+                ids.flat_map(|line| line.split('\t').skip(1)).all(|id| (id == "0") == is_root),
+                "{status}"
+            );
+        }
+        listener.wait_stderr(note, ONLINE);
+        listener.terminate();
+        assert!(listener.wait_end(ONLINE).0.success());
+        assert_eq!(store.metadata().unwrap().uid() == 0, is_root);
+    };
+    for (user, is_root, note) in [
+        ("", false, "running as the user"),
+        ("user nobody", false, "running as the user \"nobody\""),
+        ("user root", true, "the store is"),
+    ] {
+        let _ = fs::remove_dir_all(&store);
+        check(user, is_root, note);
+    }
+    // The store is now root's, like that of an earlier release.
+    check("", true, "cannot write");
+    run(command_for("user no-such-user"), "", ONLINE).expect(2, &["does not exist"]);
+
+    let database = shared.path().join("mosquitto.db");
+    fs::remove_dir_all(&store).unwrap();
+    fs::write(&database, "").unwrap();
+    fs::set_permissions(&database, fs::Permissions::from_mode(0o600)).unwrap();
+    run(command_for("user nobody"), "", ONLINE).expect(1, &["chmod g+r"]);
+}
+
+#[cfg(unix)]
+#[test]
+fn clients_connect_at_a_unix_socket() {
+    let place = Place::open();
+    let socket = place.path("mqtt.sock");
+    let conf = format!("user root\nallow_anonymous true\nlistener 0 {}\n", socket.display());
+    let conf = place.secret("mosquitto.conf", &conf);
+    let listener = Proc::start("mqtt", command(&["--mosquitto-conf", conf.to_str().unwrap()]));
+    assert!(ports(&listener).is_empty());
+    let mut stream = std::os::unix::net::UnixStream::connect(socket).unwrap();
+    stream.write_all(b"\x10\x0c\0\x04MQTT\x04\x02\0\0\0\0").unwrap();
+    let mut connack = [0; 4];
+    stream.read_exact(&mut connack).unwrap();
+    assert_eq!(&connack, b"\x20\x02\0\0");
+}
+
+#[test]
+fn device_with_a_small_tls_buffer_gets_small_records() {
+    if Command::new("openssl").arg("version").output().is_err() {
+        return skip("device_with_a_small_tls_buffer_gets_small_records", "openssl is not installed");
+    }
+    let place = Place::open();
+    let server = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let file = place.secret("server.pem", &(server.cert.pem() + &server.signing_key.serialize_pem()));
+    let options = ["--mqtt-listen=mqtts://127.0.0.1:0", "--mqtt-cert", file.to_str().unwrap()];
+    let listener = Proc::start("mqtt", command(&options));
+    let address = format!("127.0.0.1:{}", ports(&listener)[0]);
+    // A CONNECT, a SUBSCRIBE, and the start of a message of 8,195 bytes to itself.
+    let opening = b"\x10\x0c\0\x04MQTT\x04\x02\0\0\0\0\x82\x06\0\x01\0\x01t\0\x30\x80\x40\0\x01t";
+    let mut device = Command::new("openssl");
+    device.args(["s_client", "-connect", &address, "-quiet", "-msg", "-tls1_2", "-maxfraglen", "1024"]);
+    let log = place.path("records");
+    device.arg("-msgfile").arg(&log).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+    let mut device = device.spawn().unwrap();
+    let mut input = device.stdin.take().unwrap();
+    input.write_all(&[&opening[..], &[b'x'; 8189]].concat()).unwrap();
+    // The CONNACK, the SUBACK and the message.
+    device.stdout.as_mut().unwrap().read_exact(&mut [0; 4 + 5 + 8195]).unwrap();
+    input.write_all(b"\xe0\0").unwrap();
+    device.wait().unwrap();
+
+    let log = fs::read_to_string(log).unwrap();
+    let lines: Vec<_> = log.lines().collect();
+    let received =
+        lines.windows(2).filter(|pair| pair[0].starts_with("<<<") && pair[0].contains("RecordHeader"));
+    let length = |pair: &[&str]| usize::from_str_radix(&pair[1].replace(' ', "")[6..], 16).unwrap();
+    let largest = received.map(length).max().unwrap();
+    // A record also has a nonce and a tag.
+    assert!((1000..=1024 + 24).contains(&largest), "{largest}");
 }
 
 #[test]

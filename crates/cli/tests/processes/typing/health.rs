@@ -122,6 +122,24 @@ fn lone_archive_notifies_systemd_and_is_probed_through_the_configuration() {
     enter(&place, "probe").expect(0, &[]);
 }
 
+#[cfg(unix)]
+#[test]
+fn service_keeps_notifying_the_watchdog() {
+    let place = Place::open();
+    let systemd = std::os::unix::net::UnixDatagram::bind(place.path("notify")).unwrap();
+    systemd.set_read_timeout(Some(5 * ONLINE)).unwrap();
+    let line = r#"WATCHDOG_PID=$$ exec "$0" node m --open --json -l localhost:0 -r none"#;
+    let mut command =
+        crate::common::command_of("sh".as_ref(), ["-c", line, env!("CARGO_BIN_EXE_peerchannel")]);
+    command.env("NOTIFY_SOCKET", place.path("notify")).env("WATCHDOG_USEC", "200000");
+    let _node = crate::common::Proc::start("node", command);
+    for expected in ["READY=1\n", "WATCHDOG=1\n", "WATCHDOG=1\n"] {
+        let mut message = [0; 64];
+        let length = systemd.recv(&mut message).unwrap();
+        assert_eq!(&message[..length], expected.as_bytes());
+    }
+}
+
 #[test]
 fn probe_fails_without_an_address_or_a_proper_answer() {
     let place = Place::open();
