@@ -131,8 +131,8 @@ impl<'a> Scanner<'a> {
         Ok(Some(Keys::from_iter(keys)))
     }
 
-    /// Returns whether the batch with the latest storage time was stored by a clock that has since
-    /// been set back. Storage times then do not tell which messages are the last.
+    /// Returns whether the batch with the latest storage time was stored by a clock that has since been set back.
+    /// Storage times then do not tell which messages are the last.
     fn has_clock_gone_back(&self) -> Result<bool, Fault> {
         let Some((latest, _)) = self.view.range_back(BY_TIME, key([0])..).next().transpose()? else {
             return Ok(false);

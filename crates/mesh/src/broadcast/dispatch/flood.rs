@@ -14,11 +14,11 @@ use crate::CLOCKS_DIFFER_MS;
 use crate::broadcast::baseline::{is_presumed_history, skip_if_history};
 use crate::broadcast::chunked::is_sent_in_chunks;
 use crate::broadcast::env::{BroadcastEvent, Env};
-use crate::broadcast::stream::StreamTable;
-use crate::broadcast::stream::{BatchArrival, Evidence, FollowError, Inbound, Inserted, Loss};
+use crate::broadcast::stream::{
+    BatchArrival, Evidence, FollowError, Inbound, Inserted, Loss, StreamTable, has_ended,
+};
 use crate::broadcast::swarm::Piece;
-use crate::context::Moment;
-use crate::context::{Job, Timer};
+use crate::context::{Job, Moment, Timer};
 use crate::input::LinkId;
 use crate::membership::Certification;
 use crate::output::{GapReason, Output};
@@ -213,7 +213,7 @@ impl Broadcast {
         let mut relayed = false;
         if let Some(batch) = forwardable {
             env.store.keep_with(&stream, Retained { batch: batch.clone(), hops, route }, proof);
-            note_late_arrival(env, &self.streams, now, &stream, &batch);
+            note_late_arrival(env, &self.streams, now, (&stream, &batch), sources);
             // A batch without new messages was forwarded before. Forwarding it again would make a batch with
             // a withheld body circulate for as long as that body is missing.
             if fresh > 0 {
@@ -412,10 +412,23 @@ fn can_rely_on_link(env: &Env<'_>, from: LinkId, Flood { stream, batch, .. }: &F
             .is_some_and(|link| link.peer == stream.origin && link.epoch == Some(stream.epoch))
 }
 
-/// Tells the store when a batch that is dated long ago arrived in the mesh. A cursor must not take it for an old one.
-fn note_late_arrival(env: &mut Env<'_>, streams: &StreamTable, now: Time, stream: &StreamId, batch: &Batch) {
+/// Tells the store when a run's batch that is dated long ago arrived in the mesh. A cursor must not take it for an old one.
+///
+/// That time is unknown for a member that is still running, since a neighbor's timeline of its streams is not trusted.
+fn note_late_arrival(
+    env: &mut Env<'_>,
+    streams: &StreamTable,
+    now: Time,
+    (stream, batch): (&StreamId, &Batch),
+    sources: &[LinkId],
+) {
     let now_ms = env.cx.wall_ms(now);
-    if now_ms.saturating_sub(batch.published_ms()) > CLOCKS_DIFFER_MS {
+    if now_ms.saturating_sub(batch.published_ms()) <= CLOCKS_DIFFER_MS {
+        return;
+    }
+    let link = sources.first().and_then(|id| env.links.get(*id));
+    let is_from_call = link.is_some_and(|link| link.peer == stream.origin && !link.status.is_custodian());
+    if is_from_call || has_ended(env.cx, env.membership, stream) {
         let arrived = streams.published_by(stream, batch.last()).unwrap_or(Moment::at(now));
         let age_ms = u64::try_from(Moment::at(now).since(arrived).as_millis()).unwrap_or(u64::MAX);
         env.store.note_arrival(stream, batch.published_ms(), now_ms.saturating_sub(age_ms));

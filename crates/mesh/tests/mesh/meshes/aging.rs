@@ -132,6 +132,21 @@ fn member_reports_a_run_from_a_partition_that_is_as_old_as_those_that_it_has_for
 }
 
 #[test]
+fn messages_that_are_repaired_after_an_outage_are_not_dated_by_their_late_arrival() {
+    let mut world = mesh(2, &Config::default());
+    world.with(1, Node::suspend);
+    world.publish(0, "from a member");
+    world.add(&Config::default(), vec![0]);
+    call(&mut world, 2, "from a call");
+    world.run_for(HOUR);
+    world.with(1, Node::resume);
+    world.run_for(60 * SECOND);
+    let retention = world.node(1).retention();
+    let lags = retention.streams(&Channels::All, None).map(|listed| retention.lag_ms(&listed.stream));
+    assert_eq!(Vec::from_iter(lags), [0, 0]);
+}
+
+#[test]
 fn custodian_hands_off_the_streams_that_have_left_the_table_early() {
     let mut world = mesh(2, &small());
     world.with(1, Node::suspend);
