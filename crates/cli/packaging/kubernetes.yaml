@@ -28,6 +28,8 @@ metadata:
 spec:
   serviceName: mqtt-mesh
   replicas: 2
+  # The pods start together, because each waits for the other.
+  podManagementPolicy: Parallel
   minReadySeconds: 10
   selector:
     matchLabels: { app: mqtt }

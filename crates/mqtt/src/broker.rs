@@ -127,7 +127,7 @@ fn bind(options: &BrokerOptions) -> Result<Bound<'_>, StartError> {
         match Socket::bind_unix(path) {
             Ok(socket) => bound.sockets.push((socket, *scheme, policy)),
             Err(error) if bound.endpoints.is_empty() => return Err(crate::files::invalid(path)(error)),
-            // Releases up to 0.4.0 open no Unix socket, and start all the same.
+            // The TCP ports are of use without it.
             Err(error) => tracing::warn!("MQTT clients cannot connect at the Unix socket {path:?}: {error}"),
         }
     }

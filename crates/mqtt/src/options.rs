@@ -81,7 +81,7 @@ pub(crate) struct Files {
 }
 
 impl Files {
-    fn paths(&self) -> Vec<&Path> {
+    pub(crate) fn paths(&self) -> Vec<&Path> {
         let identity = self.identity.iter().flat_map(|(chain, key)| [chain, key]);
         let others = [&self.passwords, &self.acl, &self.client_ca, &self.crl].into_iter().flatten();
         identity.chain(others).map(PathBuf::as_path).collect()

@@ -48,6 +48,7 @@ pub(super) async fn run(args: MqttArgs, settings: &Settings, mut stop: Stop) -> 
         #[cfg(target_os = "linux")]
         account::leave_root(plan.conf.user(), &needs(args.mesh.as_deref(), &options, &plan, settings))?;
     }
+    check_user(&plan)?;
     let Some(mesh) = session::join(args.mesh.as_deref(), options, settings, &mut stop).await? else {
         return Ok(());
     };
@@ -110,6 +111,11 @@ pub(super) fn prepare(
     options.tuning.extend("standalone=true".parse::<Tuned>());
     raise_file_limit();
     Ok(())
+}
+
+/// Fails before the node creates any file as root, if `mosquitto.conf` names another user.
+pub(super) fn check_user(plan: &MqttPlan) -> Result<(), Failure> {
+    plan.conf.check_user().map_err(|error| Failure::usage(error.to_string()))
 }
 
 /// Returns the files and ports of a listener and its node.

@@ -70,6 +70,7 @@ pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> 
     let broker = args.mqtt.build(None)?;
     let mut options = args.options;
     if let Some(plan) = &broker {
+        mqtt::check_user(plan)?;
         mqtt::prepare(&mut options, plan, settings, &stop)?;
     }
     let broker = broker.map(|plan| plan.options);

@@ -266,6 +266,9 @@ fn root_becomes_the_user_of_mosquitto_conf_unless_that_would_lock_it_out() {
     // The store is now root's, like that of an earlier release.
     check("", true, "cannot write");
     run(command_for("user no-such-user"), "", ONLINE).expect(2, &["does not exist"]);
+    let mut node = peerchannel(["node", "m", "--open", "--resolver=none", "--mosquitto-conf"]);
+    node.arg(place.path("mosquitto.conf"));
+    run(node, "", ONLINE).expect(2, &["start it as that user"]);
 
     let database = shared.path().join("mosquitto.db");
     fs::remove_dir_all(&store).unwrap();

@@ -18,6 +18,7 @@ use super::shared::Shared;
 use crate::engine::Rejection;
 use crate::files::invalid;
 use crate::message::{Position, RETAINED_KEY, unix_ms};
+use crate::mosquitto::MosquittoConf;
 use crate::mosquitto::database::{self, Database, SavedSession};
 use crate::options::StartError;
 use crate::record::{FlightRecord, IMPORTS_PREFIX, SessionRecord};
@@ -30,14 +31,26 @@ const MESSAGE_BYTES: usize = 512;
 /// Delay before a message is offered again under backpressure.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-pub(crate) async fn run(shared: &Shared, path: &Path, expiry_max_s: u32) -> Result<(), StartError> {
+pub(crate) async fn run(shared: &Shared, path: &Path, conf: &MosquittoConf) -> Result<(), StartError> {
     let fail =
         |problem: String| invalid(path)(format!("{problem}; to start without its contents, rename it"));
+    // A listener up to 0.4.0 runs without finding such a file, which may thus be months old.
+    let may_be_stale = conf.has_absolute_database && shared.with(|engine| engine.knows_listeners());
+    let warn_of_stale = || {
+        tracing::warn!(
+            "{path:?} is not imported, because a listener has run before and it may be outdated; to import it, \
+             remove the leading slash of persistence_file"
+        );
+    };
     // This blocks once, at the start, as parsing does. Another thread would make a seeded run irreproducible.
     let bytes = match std::fs::read(path) {
         Ok(bytes) if bytes.is_empty() => return Ok(()),
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(_) if may_be_stale => {
+            warn_of_stale();
+            return Ok(());
+        }
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             return Err(invalid(path)(format!(
                 "{error}; Mosquitto's sessions and retained messages are in it, so let the listener's group read it: \
@@ -50,10 +63,14 @@ pub(crate) async fn run(shared: &Shared, path: &Path, expiry_max_s: u32) -> Resu
     if has_value(&marker).await? {
         return Ok(());
     }
+    if may_be_stale {
+        warn_of_stale();
+        return Ok(());
+    }
     let mut database = database::parse(&bytes, unix_ms(shared.mesh().wall_time()) / 1000).map_err(fail)?;
     drop(bytes);
     for session in database.sessions.values_mut() {
-        session.expiry_s = session.expiry_s.min(expiry_max_s);
+        session.expiry_s = session.expiry_s.min(conf.limits.expiry_max_s);
     }
     let mut importer =
         Importer { shared, unstored: 0, failures: shared.with(|engine| engine.batches().failures()) };

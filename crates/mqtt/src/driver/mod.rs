@@ -130,7 +130,7 @@ pub(crate) async fn start(
     tasks.spawn(channels::run(shared.clone()));
     tasks.spawn(holds::start(shared.clone(), options.held_bytes_max));
     if let Some(path) = &options.conf.database {
-        Box::pin(import::run(&shared, path, options.conf.limits.expiry_max_s)).await?;
+        Box::pin(import::run(&shared, path, &options.conf)).await?;
     }
     bridge::start(&shared, bridge_policy, options, tasks).await;
     Ok(shared)

@@ -1,6 +1,6 @@
 //! The directives that limit what clients may do.
 //!
-//! An invalid value is only a warning, because releases up to 0.4.0 start whatever these lines say.
+//! An invalid value is only a warning, because a file with one must keep working.
 
 use mqtt_proto::{Protocol, QoS};
 
@@ -8,7 +8,7 @@ use super::{MosquittoConf, Objection, Value};
 use crate::limits::{Limits, Quota};
 
 /// The limits that each `listener` has for itself.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct ListenerLimits {
     versions: Option<Vec<Protocol>>,
     id_prefix: Option<String>,
@@ -48,7 +48,7 @@ impl ListenerLimits {
 }
 
 /// The directives about clients without an id, which are global unless `per_listener_settings` is true.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct EmptyIds {
     are_refused: bool,
     prefix: Option<String>,

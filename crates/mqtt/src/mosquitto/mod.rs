@@ -45,6 +45,8 @@ pub struct MosquittoConf {
     pub(crate) bridges: Vec<bridge::BridgeConf>,
     /// Where Mosquitto would keep its state.
     pub(crate) database: Option<PathBuf>,
+    /// Whether its name is absolute, although it is in the `persistence_location`.
+    pub(crate) has_absolute_database: bool,
     store: Option<PathBuf>,
     /// The value of `user`.
     user: Option<String>,
@@ -103,7 +105,10 @@ impl MosquittoConf {
     }
 
     /// Fails if the process is root, although the file names another user.
-    pub(crate) fn check_user(&self) -> Result<(), StartError> {
+    ///
+    /// # Errors
+    /// [`StartError::File`]. [`Broker::start`](crate::Broker::start) checks this too.
+    pub fn check_user(&self) -> Result<(), StartError> {
         match self.user() {
             Some(user) if user != "root" && is_root() => Err(crate::files::invalid(&self.path)(format!(
                 "it has `user {}`, but this process is root: start it as that user",

@@ -118,6 +118,11 @@ impl Plugins {
         }
     }
 
+    /// Returns the plugins that a directive has given to this listener in particular.
+    pub(super) fn only_of(&self, listener: usize) -> impl Iterator<Item = &Plugin> {
+        self.of_listener(listener).filter(|plugin| matches!(plugin.users, Users::Listeners(_)))
+    }
+
     pub(super) fn of_listener(&self, listener: usize) -> impl Iterator<Item = &Plugin> {
         self.loaded.iter().filter(move |plugin| plugin.applies_to(listener))
     }

@@ -4,7 +4,7 @@ use std::path::{MAIN_SEPARATOR_STR, Path, PathBuf};
 use std::sync::Arc;
 
 use super::bridge::BridgeConf;
-use super::limits::{self, EmptyIds};
+use super::limits::{self, EmptyIds, ListenerLimits};
 use super::listener::{Addresses, Listener, Security};
 use super::plugin::{Plugins, Scope};
 use super::{MosquittoConf, Objection, Value, unsupported};
@@ -171,6 +171,16 @@ impl Reader {
             }
             if has_others {
                 default.is_skipped = true;
+                for plugin in self.plugins.only_of(DEFAULT) {
+                    let place = &plugin.place;
+                    self.errors.push(format!(
+                        "{place}: it would apply to no listener: use it after a listener line"
+                    ));
+                }
+                if default.limits != ListenerLimits::default() || default.empty_ids != EmptyIds::default() {
+                    let text = "the limits of a listener, such as max_connections, have no effect before a listener line";
+                    self.conf.warnings.push(text.to_owned());
+                }
                 if default.security != Security::default() {
                     let text = "with per_listener_settings, allow_anonymous and acl_file have no effect before a listener line";
                     self.conf.warnings.push(text.to_owned());
@@ -186,23 +196,39 @@ impl Reader {
             self.empty_ids.apply(&mut self.conf.limits);
         }
         let has_tcp = listeners.iter().any(|listener| !listener.is_skipped && !listener.is_unix());
+        let mut implied = Vec::new();
         for (index, listener) in listeners.iter().enumerate().filter(|(_, listener)| !listener.is_skipped) {
-            match self.translate_listener(index, listener) {
+            let translated = self.translate_listener(index, listener);
+            // A file whose Unix socket is unusable must still open its TCP ports.
+            if has_tcp && listener.is_unix() {
+                let problem = match &translated {
+                    Ok((_, policy)) => find_unreadable(&policy.files),
+                    Err(problem) => Some(problem.clone()),
+                };
+                if let Some(problem) = problem {
+                    self.object(&listener.place, Objection::Warning(format!("it is not opened: {problem}")));
+                    continue;
+                }
+            }
+            match translated {
                 Ok((Addresses::Tcp(endpoints), policy)) => {
                     self.check_files(&policy.files);
-                    self.conf
-                        .endpoints
-                        .extend(endpoints.into_iter().map(|endpoint| (endpoint, policy.clone())));
+                    let mut endpoints = endpoints.into_iter().map(|endpoint| (endpoint, policy.clone()));
+                    self.conf.endpoints.extend(endpoints.next());
+                    implied.extend(endpoints);
                 }
                 Ok((Addresses::Unix(path, scheme), policy)) => {
                     self.check_files(&policy.files);
                     self.conf.unix_sockets.push((path, scheme, policy));
                 }
-                // Releases up to 0.4.0 open no Unix socket, and start all the same.
-                Err(problem) if has_tcp && listener.is_unix() => {
-                    self.object(&listener.place, Objection::Warning(format!("it is not opened: {problem}")));
-                }
                 Err(problem) => self.object(&listener.place, Objection::Error(problem)),
+            }
+        }
+        // The further addresses of a host name yield to a listener that names them.
+        for (endpoint, policy) in implied {
+            let is_taken = self.conf.endpoints.iter().any(|(other, _)| other.address == endpoint.address);
+            if !is_taken {
+                self.conf.endpoints.push((endpoint, policy));
             }
         }
         if self.conf.policies().next().is_none() && self.errors.is_empty() {
@@ -275,9 +301,14 @@ impl Reader {
         let file = self.persistence_file.as_deref().unwrap_or("mosquitto.db".as_ref());
         // Mosquitto concatenates the two, even if the file's name is absolute.
         let has_location = !self.persistence_location.as_os_str().is_empty();
+        self.conf.has_absolute_database = has_location && file.has_root();
         let file = if has_location { file.strip_prefix(MAIN_SEPARATOR_STR).unwrap_or(file) } else { file };
         self.conf.database = Some(self.persistence_location.join(file));
     }
+}
+
+fn find_unreadable(files: &Files) -> Option<String> {
+    files.paths().into_iter().find_map(|path| Some(format!("{path:?}: {}", std::fs::File::open(path).err()?)))
 }
 
 /// Returns the files that end in `.conf`, in Mosquitto's order: by letter, and upper case before lower case.

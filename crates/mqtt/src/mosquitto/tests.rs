@@ -63,6 +63,15 @@ fn host_opens_the_addresses_that_it_does_in_mosquitto() {
     assert_eq!(endpoints(&read(local)), ["mqtt://127.0.0.1:1", "mqtt://[::1]:1"][..count]);
     assert_eq!(endpoints(&read(&format!("{local}\nsocket_domain ipv4"))), ["mqtt://127.0.0.1:1"]);
 
+    assert_eq!(
+        endpoints(&read(&format!("{local}\nlistener 1 ::1"))),
+        ["mqtt://127.0.0.1:1", "mqtt://[::1]:1"]
+    );
+
+    let conf = read(
+        "per_listener_settings true\nlistener 0 /a\npassword_file DIR/none\nlistener 1\nallow_anonymous true",
+    );
+    assert!(conf.warnings()[0].contains("it is not opened") && conf.unix_sockets.is_empty(), "{conf:?}");
     let conf = read("allow_anonymous true\nlistener 0 /run/socket");
     assert_eq!(Vec::from_iter(conf.unix_sockets()), [Path::new("/run/socket")]);
 }
@@ -97,6 +106,8 @@ fn limits_of_a_listener_do_not_affect_the_others() {
         read("allow_anonymous true\nlistener 1\nmax_connections 5\nlistener 2\nmax_inflight_messages 3");
     let limits = conf.policies().map(|policy| (policy.limits.quota.is_some(), policy.limits.inflight_max));
     assert_eq!(Vec::from_iter(limits), [(true, Some(3)), (false, Some(3))]);
+    let conf = read("allow_anonymous true\nmax_connections 5\nlistener 1");
+    assert!(conf.warnings()[0].contains("before a listener line"), "{conf:?}");
 }
 
 #[test]
@@ -210,6 +221,12 @@ fn what_would_weaken_security_is_an_error() {
         (
             "acl_file DIR/main\nplugin mosquitto_acl_file.so\nplugin_opt_acl_file b".into(),
             "a second acl_file",
+        ),
+        (
+            "per_listener_settings true\nplugin mosquitto_acl_file.so\nplugin_opt_acl_file DIR/main\n\
+             listener 1\nallow_anonymous true"
+                .into(),
+            "main:2: plugin: it would apply to no listener",
         ),
         ("listener 1\nplugin_use other".into(), "plugins are not supported"),
     ] {

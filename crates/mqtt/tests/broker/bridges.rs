@@ -110,6 +110,21 @@ async fn absent_clients_learn_that_the_bridge_is_connected_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn bridge_does_not_wait_for_the_acknowledgement_of_its_state() {
+    let (near, mut far) = tokio::io::duplex(4096);
+    let near = Mutex::new(Some(near));
+    let options = configured("connection far\naddress far\ntopic t out 1");
+    let listener =
+        Site::new().listener_with(None, options.dial_with(move || near.lock().unwrap().take())).await;
+    far.write_all(b"\x20\x02\0\0").await.unwrap();
+    Client::connect(&listener, clean("client")).await.publish("t", "marker", Level1).await;
+    wait(1).await;
+    let mut sent = Vec::with_capacity(4096);
+    far.read_buf(&mut sent).await.unwrap();
+    assert!(sent.ends_with(b"marker"), "{sent:x?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn bridge_adapts_to_the_limits_of_the_other_broker() {
     for (version, limits, own, expected) in [
         ("mqttv50", "retain_available false", "", 3),

@@ -120,3 +120,21 @@ async fn unreadable_database_stops_the_start() {
         assert!(matches!(error, StartError::File { .. }) && error.to_string().contains(cause), "{error}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn file_with_a_leading_slash_is_imported_unless_a_listener_has_run_before() {
+    for (has_run, expected) in [(false, 2), (true, 0)] {
+        let (mut site, folder) = (Site::new(), tempfile::tempdir().unwrap());
+        std::fs::write(folder.path().join("a.db"), DATABASE).unwrap();
+        let location = folder.path().display();
+        let options =
+            configured(&format!("persistence true\npersistence_location {location}\npersistence_file /a.db"));
+        let mut disk = Some(SimulatedDisk::default());
+        if has_run {
+            let earlier = site.stored().await;
+            wait(2).await;
+            disk = site.kill(earlier);
+        }
+        assert_eq!(site.listener_with(disk, options).await.stats().retained, expected);
+    }
+}

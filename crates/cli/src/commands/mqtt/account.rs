@@ -1,7 +1,7 @@
 //! The change from root to the user of a `mosquitto.conf`, which Mosquitto makes before it opens any other file.
 //!
-//! Without a `user` line, that is `mosquitto`, or else `nobody`. Earlier releases stayed root, and their files may be
-//! root's. So the listener then changes its user only if that one can use everything, and otherwise says what is missing.
+//! Without a `user` line, that is `mosquitto`, or else `nobody`. The files of such a setup may belong to
+//! root, so the listener then changes its user only if that one can use everything, and otherwise says what is missing.
 
 use std::ffi::CString;
 use std::path::{Path, PathBuf};

@@ -75,7 +75,9 @@ pub(super) async fn start(
         let mut bridge = Bridge {
             shared: shared.clone(),
             policy,
+            configured: conf.clone(),
             conf: conf.clone(),
+            address: 0,
             dialer: options.dialer.clone(),
             will_qos: QoS::Level1,
         };
@@ -90,8 +92,11 @@ pub(super) async fn start(
 struct Bridge {
     shared: Arc<Shared>,
     policy: PolicyId,
-    /// The settings, without what the other broker has refused.
+    configured: BridgeConf,
+    /// The settings, without what the broker at `address` has refused.
     conf: BridgeConf,
+    /// The index of the address that was last dialed successfully.
+    address: usize,
     dialer: Option<Dialer>,
     will_qos: QoS,
 }
@@ -230,12 +235,20 @@ impl Bridge {
 
     async fn connect(&mut self, index: usize, names: &Names) -> Result<Relay, Setback> {
         let stream = dial::open(&self.conf, index, self.dialer.as_ref()).await?;
+        if std::mem::replace(&mut self.address, index) != index {
+            self.conf = self.configured.clone();
+            self.will_qos = QoS::Level1;
+        }
         let mut remote = Remote::new(stream, &self.conf, super::packet_max(self.shared.mesh()));
         let connected = remote.connect(self.remote_connect(names), self.is_private()).await;
         let connack = connected.map_err(|error| self.adapt(error))?;
         let mut connect = self.local_connect(names);
         connect.properties.receive_max = match self.conf.version {
             Version::V3 => Some(V3_WINDOW),
+            // The bridge's state takes one place.
+            Version::V5 if relay::takes_state_with_qos1(&connack) => {
+                connack.properties.receive_max.map(|max| max - 1)
+            }
             Version::V5 => connack.properties.receive_max,
         };
         connect.last_will = names.state.clone().map(state_will);

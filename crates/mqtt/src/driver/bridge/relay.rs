@@ -33,7 +33,7 @@ pub(super) struct Relay {
     remote_state: Option<Pid>,
     /// The filters of the subscriptions that the other broker has yet to answer.
     subscribing: BTreeMap<Pid, TopicFilter>,
-    /// Whether the next local message waits, because a request has its packet identifier or its place in the window.
+    /// Whether the next local message waits, because a request has its packet identifier.
     is_blocked: bool,
 }
 
@@ -43,8 +43,9 @@ impl Relay {
         local: Local,
         remote: Remote,
         (conf, state): (&BridgeConf, Option<&TopicName>),
-        Connack { session_present, properties, .. }: &Connack,
+        connack: &Connack,
     ) -> Result<Self, String> {
+        let Connack { session_present, properties, .. } = connack;
         local.shared.with(|engine| {
             engine.gauges().bridges += 1;
             if !session_present {
@@ -89,16 +90,16 @@ impl Relay {
         if let Some(topic) = state {
             relay.local.send_state(topic, "1");
             if !conf.notifies_only_locally {
-                relay.send_state(topic, pid - 1)?;
+                relay.send_state(topic, takes_state_with_qos1(connack).then_some(pid - 1))?;
             }
         }
         Ok(relay)
     }
 
-    fn send_state(&mut self, topic: &TopicName, pid: Pid) -> Result<(), String> {
+    fn send_state(&mut self, topic: &TopicName, pid: Option<Pid>) -> Result<(), String> {
         let mut message = Publish::new(QosPid::Level0, topic.clone(), "1".into());
         message.retain = self.sends_retain;
-        if self.qos_max > QoS::Level0 {
+        if let Some(pid) = pid {
             message.qos_pid = QosPid::Level1(pid);
             self.remote_state = Some(pid);
             self.remote.reserve(pid);
@@ -221,7 +222,7 @@ impl Relay {
             _ => local_qos,
         };
         let remote_pid = publish.qos_pid.pid();
-        if remote_pid.is_some_and(|pid| self.remote_state.is_some() || !self.remote.reserve(pid)) {
+        if remote_pid.is_some_and(|pid| !self.remote.reserve(pid)) {
             self.is_blocked = true;
             return Ok(());
         }
@@ -231,7 +232,9 @@ impl Relay {
             Some(topic_name) => match self.remote.send(Publish { topic_name, ..publish }.into()) {
                 Ok(()) if remote_pid.is_some() => return Ok(()),
                 Ok(()) => None,
-                Err(SendError::TooLarge) => Some("exceeds the other broker's Maximum Packet Size"),
+                Err(SendError::TooLarge) => {
+                    Some("exceeds bridge_max_packet_size, or the other broker's limit")
+                }
                 Err(SendError::Failed(problem)) => return Err(problem),
             },
             None => Some("has no valid topic at the other broker"),
@@ -276,6 +279,12 @@ impl Relay {
         let cause = format!("the bridge {:?} cannot pass on a message: {cause}", self.name);
         self.local.shared.with(|engine| engine.on_loss(1, &cause));
     }
+}
+
+/// Returns whether a broker has room for the bridge's state with QoS 1 beside another message.
+pub(super) fn takes_state_with_qos1(connack: &Connack) -> bool {
+    let properties = &connack.properties;
+    properties.max_qos != Some(QoS::Level0) && properties.receive_max.is_none_or(|max| max > 1)
 }
 
 impl Drop for Relay {
