@@ -4,6 +4,9 @@ use std::fmt;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
+/// Maximum clock skew between members that cursors tolerate, in ms. The value is a guess.
+pub const CLOCKS_DIFFER_MS: u64 = 60_000;
+
 /// A point in time, in nanoseconds since an arbitrary start that the driver chooses.
 ///
 /// Unlike `std::time::Instant`, it can be created by a simulator or in a browser. It is monotonic by

@@ -198,7 +198,7 @@ def test_real_signals_in_a_loop(join):
 
 
 def read_under_signals(inbox, last):
-    """Returns the numbers up to `last`, and how often a timer has interrupted the package's code."""
+    """Returns the numbers up to `last`, and how often a timer has interrupted the package."""
     received, interruptions = [], 0
 
     def interrupt(_, frame):

@@ -14,12 +14,11 @@ use peerchannel_wire::{
 
 use super::coverage::Coverage;
 use super::part::{HistoryItem, Part, ReceivedBatch, count, units, values};
-use super::reader::CLOCKS_DIFFER_MS;
 use crate::context::{Span, united, without};
 use crate::input::LinkId;
 use crate::output::GapReason;
 use crate::store::Newest;
-use crate::time::Time;
+use crate::time::{CLOCKS_DIFFER_MS, Time};
 
 /// Identifies a stream within a history request's channel, by publisher and epoch.
 pub(crate) type Key = (NodeId, Epoch);

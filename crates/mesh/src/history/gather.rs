@@ -21,7 +21,6 @@ use peerchannel_wire::{
 
 use super::fetch::{Fetch, Key, Listing, Pulling, Wanted};
 use super::part::HistoryItem;
-use super::reader::CLOCKS_DIFFER_MS;
 use super::{Env, Histories, HistoryEvent};
 use crate::context::{Job, MessageId, Moment, Timer};
 use crate::incomplete::IncompleteReason;
@@ -31,7 +30,7 @@ use crate::output::{Delivery, DeliveryLane, Event, GapReason, Output, Past, Past
 use crate::policy::{FilterView, Origination, Verdict};
 use crate::publish::Publisher;
 use crate::store::Retained;
-use crate::time::Time;
+use crate::time::{CLOCKS_DIFFER_MS, Time};
 
 /// Timeout for a neighbor to list the message ranges that it retains (a guess: a few round trips).
 const LIST_WAIT: Duration = Duration::from_secs(1);

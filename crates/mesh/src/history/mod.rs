@@ -24,7 +24,7 @@ use peerchannel_wire::StreamId;
 
 use self::fetch::Fetch;
 pub use self::gather::History;
-pub use self::reader::{CLOCKS_DIFFER_MS, Reader};
+pub use self::reader::Reader;
 use crate::broadcast::Broadcast;
 use crate::context::{Context, TokenBucket};
 use crate::links::{Links, PerLink};

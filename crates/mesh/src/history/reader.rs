@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use peerchannel_wire::limits::{CURSOR_STREAMS_MAX, WIDE_CURSOR_STREAMS_MAX};
 use peerchannel_wire::{Coverage, Cursor, Epoch, NodeId, Sequence};
 
-/// Maximum clock skew between members that cursors tolerate, in ms. The value is a guess.
-pub const CLOCKS_DIFFER_MS: u64 = 60_000;
+use crate::time::CLOCKS_DIFFER_MS;
 
 /// Time without messages, in ms, after which a stream may be dropped from a large cursor. The value of one
 /// day is a guess. It assumes that no network partition delays a stream's messages for longer.

@@ -11,7 +11,6 @@ use peerchannel_wire::{
     HistoryPart, HistoryPull, Position, Route, Sequence, StreamRange,
 };
 
-use super::reader::CLOCKS_DIFFER_MS;
 use super::{Env, Histories};
 use crate::broadcast::broadcast_env;
 use crate::context::{Paced, united};
@@ -20,7 +19,7 @@ use crate::links::Level;
 use crate::output::Output;
 use crate::publish::BACKFILL_NONCE;
 use crate::store::LISTED_MAX;
-use crate::time::Time;
+use crate::time::{CLOCKS_DIFFER_MS, Time};
 
 /// Maximum bytes sent in answer to one pull. The last batch may exceed the limit. The value is a guess:
 /// sending this much takes one round trip on a fast link, and a tenth of a second on a slow one.

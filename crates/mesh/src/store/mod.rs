@@ -46,7 +46,7 @@ use self::values::Values;
 pub use self::view::Retention;
 use crate::config::ended_runs_max;
 use crate::context::StreamList;
-use crate::time::Time;
+use crate::time::{CLOCKS_DIFFER_MS, Time};
 
 /// Memory overhead of a batch beyond [`Batch::memory_bytes`]: its map entry, reference counts and allocator
 /// headers. Measured by `tests/mesh/memory.rs`.
@@ -264,7 +264,7 @@ impl Store {
         let Ok(place) = self.rings.place(stream) else { return };
         let ring = self.rings.at_mut(place);
         let lag_ms = arrived_ms.saturating_sub(published_ms);
-        if ring.newest_ms() == published_ms && lag_ms > crate::CLOCKS_DIFFER_MS {
+        if ring.newest_ms() == published_ms && lag_ms > CLOCKS_DIFFER_MS {
             ring.lag_ms = lag_ms;
         }
     }

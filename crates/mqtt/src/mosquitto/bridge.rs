@@ -119,7 +119,7 @@ impl BridgeConf {
                     Some(address.map_err(|_| Objection::warning("ignored, because it is no IP address"))?);
             }
             "bridge_max_packet_size" => {
-                self.packet_max = Some(limits::number(value)?).filter(|bytes| *bytes > 0)
+                self.packet_max = Some(limits::number(value)?).filter(|bytes| *bytes > 0);
             }
             "topic" => self.rules.push(Rule::parse(value.0).map_err(Objection::error)?),
             "bridge_protocol_version" => match value.word() {

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use peerchannel_wire::{Batch, Features, Flood, NodeId, Route, Sequence, StreamId};
 
 use super::{Broadcast, recovery_parts};
-use crate::CLOCKS_DIFFER_MS;
 use crate::broadcast::baseline::{is_presumed_history, skip_if_history};
 use crate::broadcast::chunked::is_sent_in_chunks;
 use crate::broadcast::env::{BroadcastEvent, Env};
@@ -23,7 +22,7 @@ use crate::input::LinkId;
 use crate::membership::Certification;
 use crate::output::{GapReason, Output};
 use crate::store::{Proof, Retained};
-use crate::time::Time;
+use crate::time::{CLOCKS_DIFFER_MS, Time};
 
 impl Broadcast {
     pub(crate) fn on_flood(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: Flood) {
