@@ -16,9 +16,9 @@ const INSTALL_TIMEOUTS: [Duration; 3] =
 
 /// Returns the reason why this machine cannot run npm scripts, if any.
 pub(crate) fn missing() -> Option<String> {
-    let check = "const [a, b] = process.versions.node.split('.'); process.exit(a * 100 + +b >= 2019 ? 0 : 1)";
+    let check = "process.exit(parseInt(process.versions.node) >= 26 ? 0 : 1)";
     let has_node = Command::new("node").args(["-e", check]).output().is_ok_and(|ran| ran.status.success());
-    (!(has_node && is_runnable(NPM, "--version"))).then(|| "needs Node.js 20.19 or later with npm".to_owned())
+    (!(has_node && is_runnable(NPM, "--version"))).then(|| "needs Node.js 26 or later with npm".to_owned())
 }
 
 /// Returns the reason why this machine cannot run browser tests, if any.

@@ -13,7 +13,7 @@ runs:
     # Without micromamba, `.ci/run` cannot install these two.
     - uses: actions/setup-node@v4
       with:
-        node-version: 22
+        node-version: 26
     - uses: actions/setup-dotnet@v4
       with:
         dotnet-version: 10.0.x

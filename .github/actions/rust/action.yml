@@ -4,7 +4,7 @@ description: Installs the pinned Rust toolchain, and restores the compiled depen
 inputs:
   toolchain:
     description: The default is pinned, so that a new release's lints do not fail an unrelated change.
-    default: "1.95"
+    default: "1.100"
 
 runs:
   using: composite

@@ -5,7 +5,7 @@ import { parentPort } from "node:worker_threads";
 import { WebSocket } from "ws";
 import { run } from "./run.js";
 
-// Node.js 20 has no WebSocket of its own. One implementation for all versions behaves the same in each.
+// The WebAssembly module uses the global class, as in a browser.
 Object.assign(globalThis, { WebSocket });
 
 const port = parentPort!;
