@@ -62,7 +62,7 @@ impl Bits {
         let reversed = bytes.iter().take(len.div_ceil(8) as usize).map(|byte| byte.reverse_bits());
         let mut set = BitSet::from_bytes(&reversed.collect::<Vec<_>>());
         set.truncate(len as usize);
-        Self { count: set.len() as u64, set, len }
+        Self { count: set.count() as u64, set, len }
     }
 }
 

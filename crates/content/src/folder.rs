@@ -6,7 +6,7 @@
 //! and relayed exactly like a file. [`unpack`](crate::unpack) turns the object back into files.
 
 use std::ffi::OsString;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -79,11 +79,11 @@ impl Folder {
         let (mut found, mut parents) = (Vec::new(), vec![0]);
         let canonical = root.canonicalize()?;
         for entry in WalkDir::new(root).min_depth(1).sort_by_file_name() {
-            let (metadata, entry) =
-                entry.and_then(|entry| Ok((entry.metadata()?, entry))).map_err(|error| {
-                    let path = error.path().unwrap_or(root).to_owned();
-                    at(&path, &error.into_io_error().unwrap_or_else(|| io::ErrorKind::Other.into()))
-                })?;
+            let entry = entry.map_err(|error| {
+                let path = error.path().unwrap_or(root).to_owned();
+                at(&path, &error.into_io_error().unwrap_or_else(|| io::ErrorKind::Other.into()))
+            })?;
+            let metadata = fs::symlink_metadata(entry.path()).map_err(|error| at(entry.path(), &error))?;
             let link =
                 metadata.is_symlink().then(|| links::target_to_send(&canonical, entry.path(), entry.depth()));
             let link = link.flatten();

@@ -253,7 +253,7 @@ fn dialable(external: SocketAddr, protocol: MappingProtocol) -> Result<Mapping, 
 
 /// Returns the local address and the gateway address of the default route.
 fn default_route() -> Result<(Ipv4Addr, Ipv4Addr), BoxError> {
-    let interface = netdev::get_default_interface()?;
+    let interface = netdev::default_interface()?;
     let gateway =
         interface.gateway.and_then(|gateway| gateway.ipv4.first().copied()).ok_or("no IPv4 gateway")?;
     let on_link = interface.ipv4.iter().find(|network| network.contains(&gateway));

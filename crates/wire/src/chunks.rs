@@ -70,7 +70,7 @@ impl ChunkSet {
     /// Removes all indexes from `count` up.
     pub fn truncate(&mut self, count: usize) {
         self.bits.truncate(count);
-        self.len = self.bits.len();
+        self.len = self.bits.count();
     }
 
     /// Returns the indexes that are not in `other`.
@@ -96,7 +96,7 @@ impl ChunkSet {
     }
 
     fn from_bits(bits: BitSet) -> Self {
-        Self { len: bits.len(), bits }
+        Self { len: bits.count(), bits }
     }
 
     fn to_bytes(&self) -> Bytes {

@@ -146,7 +146,7 @@ impl Check<'_> {
             self.find(name, "unit", format!("say what the numbers of `{name}` count, and from where"));
         }
         let consumes =
-            matches!(signature.inputs.first(), Some(FnArg::Receiver(own)) if own.reference.is_none());
+            signature.receiver().is_some_and(|own| !matches!(own.kind, syn::ReceiverKind::Reference(..)));
         let sets =
             consumes && arguments.count() > 0 && returned.is_some_and(|kind| is_named(kind, &["Self"]));
         let is_value = VALUE_CRATES.iter().any(|prefix| self.file.name.starts_with(prefix));
@@ -184,7 +184,7 @@ impl Check<'_> {
     /// variant.
     fn fields(&mut self, fields: &Fields, whole: &str, all: bool) {
         for field in fields {
-            let name = field.ident.as_ref().map(ToString::to_string).unwrap_or_default();
+            let name = field.ident.as_ref().map_or_default(ToString::to_string);
             let said = format!("{name} {whole} {}", doc(&field.attrs));
             if (all || is_public(&field.vis, &field.attrs)) && is_number(&field.ty) && !states_unit(&said) {
                 self.find(field, "unit", format!("say what `{name}` counts: bytes, seconds, messages, …"));

@@ -31,7 +31,6 @@ const DEMO_ONLY: &[&str] = &[
     "hyper",
     "hyper-util",
     "ipnet",
-    "lru",
     "peerchannel",
     "peerchannel-nat",
     "peerchannel-resolver",

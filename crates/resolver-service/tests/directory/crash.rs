@@ -12,7 +12,7 @@ use peerchannel_resolver_service::{Change, DurableStore, Store, StoreError, Stor
 use peerchannel_wire::{MeshKey, NodeId, RegistrationId};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 /// A disk with a write cache.
 #[derive(Debug, Default)]
@@ -80,28 +80,28 @@ impl Disk {
 struct Backend(Arc<Mutex<Disk>>);
 
 impl StorageBackend for Backend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.0.lock().unwrap().seen.len() as u64)
     }
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let disk = self.0.lock().unwrap();
         let at = usize::try_from(offset).unwrap();
-        let bytes = disk.seen.get(at..at + out.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let bytes = disk.seen.get(at..at + out.len()).ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?;
         out.copy_from_slice(bytes);
         Ok(())
     }
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.lock().unwrap().change(Cached::Length(usize::try_from(len).unwrap()))
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.0.lock().unwrap().change(Cached::Length(usize::try_from(len).unwrap()))?)
     }
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let mut disk = self.0.lock().unwrap();
         disk.burn()?;
         disk.synced = disk.seen.clone();
         disk.cached.clear();
         Ok(())
     }
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.lock().unwrap().change(Cached::Write(usize::try_from(offset).unwrap(), data.to_vec()))
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.0.lock().unwrap().change(Cached::Write(usize::try_from(offset).unwrap(), data.to_vec()))?)
     }
 }
 

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use simple_dns::rdata::{A, AAAA, PTR, RData, SRV};
 use simple_dns::{
-    CLASS, Label, Name, OPCODE, Packet, PacketFlag, QTYPE, Question, RCODE, ResourceRecord, TYPE,
+    CLASS, Label, Name, OPCODE, Packet, PacketFlag, ParsingOptions, QTYPE, Question, RCODE, ResourceRecord,
+    TYPE, WritingOptions,
 };
 
 use crate::lan::assembly::{Endpoint, Hosts, Missing, Parts};
@@ -86,7 +87,7 @@ pub(super) enum Purpose<'a> {
 impl Message {
     /// Decodes a packet. Returns `None` if it is malformed, or is a query that no node would answer.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let packet = Packet::parse(bytes).ok()?;
+        let packet = parse(bytes)?;
         if packet.opcode() != OPCODE::StandardQuery || packet.rcode() != RCODE::NoError {
             None
         } else if packet.has_flags(PacketFlag::RESPONSE) {
@@ -187,7 +188,7 @@ pub(super) fn browse_query<'a>(known: impl Iterator<Item = &'a InstanceName>) ->
         bytes <= QUERY_BYTES_MAX
     });
     packet.answers.extend(fitting.map(|name| pointer(&SERVICE_TYPE, child(name, &SERVICE_TYPE))));
-    packet.build_bytes_vec_compressed().ok()
+    encode(&packet)
 }
 
 /// Encodes a query for the records that an instance lacks.
@@ -198,7 +199,7 @@ pub(super) fn instance_query(name: &InstanceName, missing: &Missing) -> Option<V
     };
     let mut packet = Packet::new_query(0);
     packet.questions.extend(kinds.map(|kind| question(owner.clone(), kind)));
-    packet.build_bytes_vec_compressed().ok()
+    encode(&packet)
 }
 
 /// Encodes a response with all records of an instance.
@@ -241,7 +242,16 @@ fn response(records: Vec<ResourceRecord<'_>>, purpose: Purpose<'_>) -> Option<Ve
             }
         }
     }
-    packet.build_bytes_vec_compressed().ok()
+    encode(&packet)
+}
+
+/// Parses by the rules of mDNS, which allows several questions and has a flag in the top bit of the class.
+fn parse(bytes: &[u8]) -> Option<Packet<'_>> {
+    Packet::parse_with(bytes, ParsingOptions::new().mdns(true).with_derived_budget(bytes.len())).ok()
+}
+
+fn encode(packet: &Packet<'_>) -> Option<Vec<u8>> {
+    packet.build_bytes_vec_with(WritingOptions::new().mdns(true).compression(true)).ok()
 }
 
 fn question(name: Name<'_>, kind: TYPE) -> Question<'_> {
@@ -318,7 +328,7 @@ impl Response {
     /// Returns a response with only those records of an instance that have one of the `kinds`.
     pub(super) fn with_only(instance: &Instance, kinds: &[TYPE]) -> Self {
         let bytes = instance_response(instance, Purpose::Multicast).unwrap();
-        let mut packet = Packet::parse(&bytes).unwrap();
+        let mut packet = parse(&bytes).unwrap();
         packet.answers.retain(|record| kinds.contains(&record.rdata.type_code()));
         Self::of(&packet)
     }

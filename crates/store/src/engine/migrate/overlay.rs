@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::{fmt, io};
 
+use redb::{BackendError, StorageBackend};
+
 use crate::engine::lock;
 
 const PAGE_BYTES: u64 = 4096;
@@ -43,30 +45,30 @@ impl State {
     }
 }
 
-impl redb::StorageBackend for Overlay {
-    fn len(&self) -> io::Result<u64> {
+impl StorageBackend for Overlay {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(lock(&self.0).bytes)
     }
 
-    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<(), BackendError> {
         if offset.saturating_add(buffer.len() as u64) > self.len()? {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
-        lock(&self.0).read(offset, buffer)
+        Ok(lock(&self.0).read(offset, buffer)?)
     }
 
-    fn set_len(&self, bytes: u64) -> io::Result<()> {
+    fn set_len(&self, bytes: u64) -> Result<(), BackendError> {
         let state = &mut *lock(&self.0);
         (state.bytes, state.original_bytes) = (bytes, state.original_bytes.min(bytes));
         state.pages.retain(|start, _| *start < bytes);
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), BackendError> {
         let state = &mut *lock(&self.0);
         for start in (offset - offset % PAGE_BYTES..offset + bytes.len() as u64).step_by(PAGE_BYTES as usize)
         {
