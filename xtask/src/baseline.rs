@@ -85,7 +85,7 @@ fn field_shape(field: &FieldDescriptor) -> String {
         Kind::Enum(enumeration) => enumeration.full_name().to_owned(),
         scalar => format!("{scalar:?}"),
     };
-    let oneof = field.containing_oneof().map(|o| format!(" in oneof {}", o.name())).unwrap_or_default();
+    let oneof = field.containing_oneof().map_or_default(|o| format!(" in oneof {}", o.name()));
     format!("{list}{kind} {}{oneof}", field.name())
 }
 

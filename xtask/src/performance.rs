@@ -87,7 +87,7 @@ fn machine() -> String {
 
 fn commit() -> String {
     let output = Command::new("git").args(["rev-parse", "--short", "HEAD"]).current_dir(root()).output();
-    output.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned()).unwrap_or_default()
+    output.map_or_default(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 fn array(value: &Value) -> &[Value] {

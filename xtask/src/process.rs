@@ -83,7 +83,7 @@ pub(crate) fn output(command: &mut Command) -> Result<String, String> {
 /// Formats a command as it would be typed in a shell.
 pub(crate) fn shown(command: &Command) -> String {
     let program = PathBuf::from(command.get_program());
-    let program = program.file_stem().map(|s| s.to_string_lossy().into_owned()).unwrap_or_default();
+    let program = program.file_stem().map_or_default(|s| s.to_string_lossy().into_owned());
     command.get_args().fold(program, |line, arg| format!("{line} {}", arg.to_string_lossy()))
 }
 

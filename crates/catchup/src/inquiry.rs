@@ -118,8 +118,7 @@ impl Inquiry {
                 }
                 Step::Listing | Step::Pausing => {
                     self.step = Step::LookingUp;
-                    let streams =
-                        planner.map(|planner| planner.wanted(&self.survey, &self.known)).unwrap_or_default();
+                    let streams = planner.map_or_default(|planner| planner.wanted(&self.survey, &self.known));
                     let lookups = sources.map(|index| self.question.lookups(&self.survey, index, &streams));
                     self.gather(now, lookups.collect(), outputs);
                 }

@@ -1,7 +1,6 @@
 //! Monitoring of a mesh while a command waits. Connection problems are printed, and permanent ones make the
 //! command fail.
 
-use std::convert::Infallible;
 use std::time::{Duration, SystemTime};
 
 use peerchannel::{CertificateRefusal, Events, Mesh, MeshEvent, Refusal, ResolverInfo};
@@ -72,7 +71,7 @@ async fn is_expiry_confirmed(mesh: &Mesh, event: &MeshEvent) -> bool {
 }
 
 /// Prints the likely cause if no member is found soon after the join.
-async fn explain_solitude(mesh: &Mesh) -> Infallible {
+async fn explain_solitude(mesh: &Mesh) -> ! {
     tell_all(solitude_note(mesh).await);
     std::future::pending().await
 }
@@ -186,7 +185,7 @@ pub(crate) async fn still_alone(mesh: &Mesh) {
 /// Builds the failure for a command that found no member, including any known cause.
 pub(crate) async fn no_member_failure(mesh: &Mesh, waited: Duration, why: Option<&str>) -> Failure {
     let doctor = hint::command("doctor", mesh.mesh_name());
-    let resolvers = mesh.status().await.map(|status| status.resolvers).unwrap_or_default();
+    let resolvers = mesh.status().await.map_or_default(|status| status.resolvers);
     let why = match why {
         Some(why) => format!("{why}."),
         None if resolvers.iter().any(|resolver| resolver.proxy_failed) => {
@@ -212,7 +211,7 @@ pub(crate) async fn no_member_failure(mesh: &Mesh, waited: Duration, why: Option
 
 /// Returns a message saying that no member was found, with the resolvers that were asked.
 pub(crate) async fn no_member_text(mesh: &Mesh, waited: Duration) -> String {
-    let resolvers = mesh.status().await.map(|status| status.resolvers).unwrap_or_default();
+    let resolvers = mesh.status().await.map_or_default(|status| status.resolvers);
     let (name, waited) = (mesh.mesh_name().as_str(), duration_text(waited));
     if resolvers.iter().all(is_discovery_disabled) {
         return format!(

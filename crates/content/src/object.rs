@@ -170,7 +170,7 @@ impl Object {
             // A folder that cannot be written may still hold a copy.
             partial => partial,
         };
-        let umask = partial.as_ref().map(|partial| partial.umask).unwrap_or_default();
+        let umask = partial.as_ref().map_or_default(|partial| partial.umask);
         let paths = disk::paths(folder, &offer.info.name);
         let copy = Self::find(&offer, paths, |local, offered| umask.is_within(local, offered));
         copy.map_or_else(|| Self::receive(offer, partial?), Ok)

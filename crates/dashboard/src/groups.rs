@@ -2,7 +2,6 @@
 //!
 //! A query reads each group's backlog from the archives, so it is much more expensive than a page update.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -71,11 +70,11 @@ impl Groups {
     }
 
     /// Queries the mesh on demand.
-    pub(crate) async fn refresh(&self, mesh: &Mesh) -> Infallible {
+    pub(crate) async fn refresh(&self, mesh: &Mesh) -> ! {
         self.refresh_with(|| groups(mesh, BACKLOG_MAX)).await
     }
 
-    async fn refresh_with<F>(&self, query: impl Fn() -> F) -> Infallible
+    async fn refresh_with<F>(&self, query: impl Fn() -> F) -> !
     where
         F: Future<Output = Result<Vec<GroupStatus>, GroupError>>,
     {

@@ -1,6 +1,5 @@
 //! The MQTT listeners that the dashboard shows, and the loop that queries them while a page is open.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,7 +55,7 @@ impl Listeners {
     }
 
     /// Queries the mesh on demand.
-    pub(crate) async fn refresh(&self, mesh: &Mesh) -> Infallible {
+    pub(crate) async fn refresh(&self, mesh: &Mesh) -> ! {
         loop {
             self.was_read.notified().await;
             if let Ok(listed) = listeners(mesh).await {

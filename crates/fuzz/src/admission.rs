@@ -136,7 +136,7 @@ fn changed(frame: &AdmissionFrame, edits: &[u8]) -> Option<AdmissionFrame> {
     let encoded = frame.encode();
     let prefix = encoded.iter().take_while(|byte| **byte >= 0x80).count() + 1;
     let mut body = encoded[prefix..].to_vec();
-    for edit in edits.chunks_exact(3) {
+    for edit in edits.as_chunks::<3>().0 {
         let at = usize::from(u16::from_le_bytes([edit[0], edit[1]])) % body.len().max(1);
         if let Some(byte) = body.get_mut(at) {
             *byte ^= edit[2];

@@ -112,7 +112,7 @@ fn show(edits: &[u8]) {
     let mut own = genuine.own().to_vec();
     let mut signature = genuine.signature().to_vec();
     let mut expires = genuine.delegation().expires;
-    for edit in edits.chunks_exact(3) {
+    for edit in edits.as_chunks::<3>().0 {
         let at = usize::from(u16::from_le_bytes([edit[0], edit[1]])) % (own.len() + signature.len() + 8);
         if let Some(byte) = own.get_mut(at) {
             *byte ^= edit[2];

@@ -106,7 +106,7 @@ fn stored_entry(index: usize, input: &[u8]) -> Option<()> {
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let Genuine { entries, channel, payload, .. } = &*GENUINE;
-    let envelope = SealedMessage::split(payload).map(|sealed| sealed.envelope).unwrap_or_default();
+    let envelope = SealedMessage::split(payload).map_or_default(|sealed| sealed.envelope);
     let frames =
         [KeyFrame::Listing(1, vec![[1; 16]]), KeyFrame::Request(channel.clone(), payload.slice(..20))];
     let frames = frames.map(|frame| frame.encode().slice(1..));

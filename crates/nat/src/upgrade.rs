@@ -94,7 +94,7 @@ impl UpgradeRequest {
             .await);
         };
         let proof = proof_of(key);
-        let protocol = protocol.map(|name| format!("Sec-WebSocket-Protocol: {name}\r\n")).unwrap_or_default();
+        let protocol = protocol.map_or_default(|name| format!("Sec-WebSocket-Protocol: {name}\r\n"));
         let response = format!(
             "HTTP/1.1 101 Switching Protocols\r\n{UPGRADE}Sec-WebSocket-Accept: {proof}\r\n{protocol}\r\n"
         );

@@ -283,7 +283,7 @@ impl Server {
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         let (registrations, meshes) = self.shared.directory.counts();
-        let relay = self.relay.as_ref().map(Relay::metrics).unwrap_or_default();
+        let relay = self.relay.as_ref().map_or_default(Relay::metrics);
         let mut websockets = WebSocketMetrics::default();
         for listener in self.websockets.iter().map(WebSocketListener::metrics) {
             websockets.forwarded += listener.forwarded;

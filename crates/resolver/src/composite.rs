@@ -254,7 +254,7 @@ struct Failures {
 
 impl Failures {
     fn add(&mut self, parts: &[Arc<dyn Resolver>], index: usize, error: ResolverError) {
-        let resolver = parts.get(index).map(|part| part.describe()).unwrap_or_default();
+        let resolver = parts.get(index).map_or_default(|part| part.describe());
         tracing::debug!(resolver, %error, "one of several resolvers failed");
         if self.first.as_ref().is_none_or(|(first, _)| index < *first) {
             self.first = Some((index, error));

@@ -281,7 +281,7 @@ pub enum ResolverError {
     /// environment names.
     #[error(
         "cannot reach {what} directly, and {reason}{}",
-        .direct.as_ref().map(|direct| format!("; without the proxy: {direct}")).unwrap_or_default()
+        .direct.as_ref().map_or_default(|direct| format!("; without the proxy: {direct}"))
     )]
     Proxy {
         /// The directory that was dialed.

@@ -12,8 +12,8 @@ use crate::rng::mix;
 pub(crate) fn sign(signer: &NodeId, transcript: &Transcript) -> Signature {
     let mut bytes = [0; 64];
     let seal = digest(signer, transcript.as_bytes());
-    for (index, part) in (0u64..).zip(bytes.chunks_exact_mut(8)) {
-        part.copy_from_slice(&mix(seal ^ index).to_le_bytes());
+    for (index, part) in (0u64..).zip(bytes.as_chunks_mut().0) {
+        *part = mix(seal ^ index).to_le_bytes();
     }
     Signature::from_bytes(bytes)
 }
@@ -41,13 +41,11 @@ pub(crate) fn verify_member(mesh: &MeshId, record: &MemberRecord) -> bool {
 fn digest(signer: &NodeId, content: &[u8]) -> u64 {
     let mut state = content.len() as u64;
     for bytes in [signer.as_bytes().as_slice(), content] {
-        let mut words = bytes.chunks_exact(8);
-        for word in &mut words {
-            let mut eight = [0; 8];
-            eight.copy_from_slice(word);
-            state = (state ^ u64::from_le_bytes(eight)).wrapping_mul(0x9fb2_1c65_1e98_df25).rotate_left(29);
+        let (words, remainder) = bytes.as_chunks();
+        for word in words {
+            state = (state ^ u64::from_le_bytes(*word)).wrapping_mul(0x9fb2_1c65_1e98_df25).rotate_left(29);
         }
-        for byte in words.remainder() {
+        for byte in remainder {
             state = (state ^ u64::from(*byte)).wrapping_mul(0x9fb2_1c65_1e98_df25).rotate_left(29);
         }
     }

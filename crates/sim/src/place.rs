@@ -122,8 +122,8 @@ pub(crate) fn destination(address: &SocketAddr) -> Destination {
 pub(crate) fn node_id(seed: u64, index: u32, identity: u32) -> NodeId {
     let mut bytes = [0; 32];
     let base = mix(mix(seed ^ u64::from(index)) ^ (u64::from(identity) << 32));
-    for (part, number) in bytes.chunks_exact_mut(8).zip(0u64..) {
-        part.copy_from_slice(&mix(base ^ number).to_le_bytes());
+    for (part, number) in bytes.as_chunks_mut().0.iter_mut().zip(0u64..) {
+        *part = mix(base ^ number).to_le_bytes();
     }
     bytes[28..].copy_from_slice(&index.to_le_bytes());
     NodeId::from_bytes(bytes)

@@ -217,7 +217,7 @@ impl Watch {
             Output::Control { link, frame } => (link, frame.encode()),
             Output::Finish { link, farewell } => (link, ControlFrame::from(farewell.clone()).encode()),
             Output::Data { link, frame } => {
-                (link, LaneEncoder::new().encode(frame).map(|frame| frame.head).unwrap_or_default())
+                (link, LaneEncoder::new().encode(frame).map_or_default(|frame| frame.head))
             }
             _ => return 0,
         };

@@ -213,7 +213,7 @@ impl Network {
     /// Returns the traffic that an address has sent so far, including dropped datagrams.
     #[must_use]
     pub fn sent(&self, address: SocketAddr) -> Traffic {
-        self.shared.state().hosts.get(&address).map(|host| host.sent.clone()).unwrap_or_default()
+        self.shared.state().hosts.get(&address).map_or_default(|host| host.sent.clone())
     }
 
     /// Returns the bytes that have reached the sockets at an address so far, headers included.

@@ -343,7 +343,7 @@ fn encode_hello(hello: &Hello) -> proto::Hello {
         CredentialKind::Certificate => proto::CredentialKind::Certificate,
         CredentialKind::PasswordAndCertificate => proto::CredentialKind::PasswordAndCertificate,
     };
-    let share = hello.credential.share().map(bytes_of).unwrap_or_default();
+    let share = hello.credential.share().map_or_default(bytes_of);
     proto::Hello {
         version_min: hello.versions.min,
         version_max: hello.versions.max,

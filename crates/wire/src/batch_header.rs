@@ -70,7 +70,7 @@ impl Header {
     /// publisher sent in this channel before it restarted. It is decoded on demand, because few batches have
     /// it.
     pub(crate) fn follows(&self) -> Bytes {
-        decode_fields(self.encoded.clone()).map(|header| header.follows).unwrap_or_default()
+        decode_fields(self.encoded.clone()).map_or_default(|header| header.follows)
     }
 
     /// Re-encodes the header from its current fields.

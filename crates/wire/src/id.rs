@@ -85,7 +85,7 @@ impl FromStr for NodeId {
         if text.len() != 64 {
             return Err(ParseNodeIdError);
         }
-        for (byte, pair) in bytes.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
+        for (byte, pair) in bytes.iter_mut().zip(text.as_bytes().as_chunks::<2>().0) {
             let high = char::from(pair[0]).to_digit(16).ok_or(ParseNodeIdError)?;
             let low = char::from(pair[1]).to_digit(16).ok_or(ParseNodeIdError)?;
             *byte = u8::try_from(high << 4 | low).map_err(|_| ParseNodeIdError)?;
@@ -221,7 +221,7 @@ impl Signature {
     }
 
     pub(crate) fn encode_optional(signature: Option<&Self>) -> Bytes {
-        signature.map(|s| Bytes::copy_from_slice(&s.0)).unwrap_or_default()
+        signature.map_or_default(|s| Bytes::copy_from_slice(&s.0))
     }
 }
 

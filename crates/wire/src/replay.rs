@@ -320,14 +320,14 @@ impl ReplayQuery {
     fn to_proto(&self) -> proto::ReplayQuery {
         let after = self.after.as_ref();
         proto::ReplayQuery {
-            after_channel: after.map(|(channel, _)| channel.to_string()).unwrap_or_default(),
-            after_key: after.map(|(_, key)| key.clone()).unwrap_or_default(),
+            after_channel: after.map_or_default(|(channel, _)| channel.to_string()),
+            after_key: after.map_or_default(|(_, key)| key.clone()),
             channels: match &self.channels {
                 Channels::All => None,
                 Channels::Matching(pattern) => Some(replay_query::Channels::Pattern(pattern.to_string())),
                 Channels::One(name) => Some(replay_query::Channels::Channel(name.to_string())),
             },
-            publisher: self.publisher.map(|node| Bytes::copy_from_slice(node.as_bytes())).unwrap_or_default(),
+            publisher: self.publisher.map_or_default(|node| Bytes::copy_from_slice(node.as_bytes())),
             changed_after: self.changed_after,
             window: Some(match self.window {
                 Window::Since(ms) => replay_query::Window::SinceMs(ms),

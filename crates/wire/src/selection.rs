@@ -26,7 +26,7 @@ pub struct BackboneLabel {
 impl BackboneLabel {
     pub(crate) fn to_proto(self) -> proto::Backbone {
         proto::Backbone {
-            root: self.root.map(|(_, node)| Bytes::copy_from_slice(node.as_bytes())).unwrap_or_default(),
+            root: self.root.map_or_default(|(_, node)| Bytes::copy_from_slice(node.as_bytes())),
             epoch: self.root.map_or(0, |(epoch, _)| epoch.get()),
             distance: self.distance,
             has_custodian: self.has_custodian,

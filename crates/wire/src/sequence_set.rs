@@ -93,7 +93,7 @@ impl SequenceSet {
     pub fn from_bounds(bounds: &[u64]) -> Option<Self> {
         let (pairs, []) = bounds.as_chunks() else { return None };
         let range = |[first, last]: &[u64; 2]| {
-            Some((Sequence::new(*first)?, Sequence::new(*last)?)).filter(|_| 0 < *first && first <= last)
+            (0 < *first && first <= last).then_some((Sequence::new(*first)?, Sequence::new(*last)?))
         };
         let ranges: Vec<_> = pairs.iter().map(range).collect::<Option<_>>()?;
         ranges.is_sorted_by(|a, b| a.1.get() + 1 < b.0.get()).then_some(Self { ranges })

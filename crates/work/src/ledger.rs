@@ -467,7 +467,7 @@ impl Ledger {
         for id in lost {
             let Some(entry) = self.tasks.get_mut(&id) else { continue };
             (entry.free_since, entry.repeat) = (now, (entry.repeat * 2).min(REPEATED_AFTER_MAX));
-            let payload = entry.task.as_ref().map(|(_, payload)| payload.clone()).unwrap_or_default();
+            let payload = entry.task.as_ref().map_or_default(|(_, payload)| payload.clone());
             self.publish(News::Task(TaskFrame { id: id.to_bytes(), payload, again: true }));
         }
     }

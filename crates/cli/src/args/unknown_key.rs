@@ -7,6 +7,6 @@ pub(super) fn unknown_key<'a>(key: &str, known: impl Iterator<Item = (&'a str, S
     let plain = |name: &str| name[..name.floor_char_boundary(64)].to_lowercase().replace('_', "-");
     let likeness = |name: &str| strsim::normalized_damerau_levenshtein(&plain(key), &plain(name));
     let nearest = known.max_by(|(a, _), (b, _)| likeness(a).total_cmp(&likeness(b)));
-    let meant = nearest.map(|(_, text)| text).unwrap_or_default();
+    let meant = nearest.map_or_default(|(_, text)| text);
     format!("unknown key {key:?}: did you mean {meant}? `peerchannel config default` lists all keys")
 }

@@ -1,6 +1,5 @@
 //! The `archive` command, which runs a member that only stores messages on disk and serves them.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use peerchannel::Mesh;
@@ -54,7 +53,7 @@ pub(super) async fn run(args: ArchiveArgs, settings: &Settings, mut stop: Stop) 
 }
 
 /// Prints how far the archive is with its first copy of the others, if that takes a while.
-async fn show_progress(mesh: &Mesh) -> Infallible {
+async fn show_progress(mesh: &Mesh) -> ! {
     let mut has_printed = false;
     loop {
         tokio::time::sleep(PROGRESS_INTERVAL).await;

@@ -55,7 +55,7 @@ fn default_text() -> Result<String, Failure> {
             if key == "tuning" {
                 continue; // Printed as a table at the end.
             }
-            let help = argument.get_help().map(ToString::to_string).unwrap_or_default();
+            let help = argument.get_help().map_or_default(ToString::to_string);
             let value = defaults.get(key).cloned().unwrap_or_else(|| sample(argument));
             text += &format!("\n{}#{key} = {value}\n", comment(&help.replace(" (repeatable)", "")));
         }
@@ -71,7 +71,7 @@ fn default_text() -> Result<String, Failure> {
 /// Returns a placeholder value for an option without a default.
 fn sample(argument: &Arg) -> Value {
     let name = argument.get_value_names().and_then(|names| names.first());
-    let name = Value::String(name.map(ToString::to_string).unwrap_or_default());
+    let name = Value::String(name.map_or_default(ToString::to_string));
     match argument.get_action() {
         _ if is_switch(argument) => Value::Boolean(false),
         ArgAction::Append => Value::Array(vec![name]),

@@ -97,7 +97,7 @@ async fn find_members(mesh: &Mesh, time_limit: Duration, stays: bool) -> Result<
     let is_first = async {
         loop {
             sleep(POLL).await;
-            let resolvers = mesh.status().await.map(|status| status.resolvers).unwrap_or_default();
+            let resolvers = mesh.status().await.map_or_default(|status| status.resolvers);
             if resolvers.iter().all(|resolver| resolver.found == Some(0)) && can_be_first().await {
                 return;
             }
@@ -126,7 +126,7 @@ async fn find_members(mesh: &Mesh, time_limit: Duration, stays: bool) -> Result<
 }
 
 async fn directories(mesh: &Mesh) -> Vec<ResolverInfo> {
-    let mut resolvers = mesh.status().await.map(|status| status.resolvers).unwrap_or_default();
+    let mut resolvers = mesh.status().await.map_or_default(|status| status.resolvers);
     resolvers.retain(|resolver| resolver.resolver.starts_with(DIRECTORY));
     resolvers
 }

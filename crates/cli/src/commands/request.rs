@@ -4,7 +4,6 @@ mod all;
 mod jobs;
 mod target;
 
-use std::convert::Infallible;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
@@ -111,7 +110,7 @@ pub(super) async fn run(args: RequestArgs, settings: &Settings, mut stop: Stop) 
 }
 
 /// Tells a person what a request may be waiting for. A script gets no note, because a slow reply is normal.
-async fn note_slow_reply(channel: &str) -> Infallible {
+async fn note_slow_reply(channel: &str) -> ! {
     if std::io::stderr().is_terminal() {
         tokio::time::sleep(EARLY_NOTE).await;
         tell(&format!("note: no reply yet; a `reply` command must be running with the channel {channel:?}"));

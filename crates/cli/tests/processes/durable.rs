@@ -206,7 +206,7 @@ async fn kill_archives_under_load(kills: u64) {
             let (channel, mut load) = (publisher.channel("c"), tokio::task::JoinSet::new());
             let (sender, mut published) = tokio::sync::mpsc::channel(64);
             load.spawn(async move {
-                for number in round << 20.. {
+                for number in round << 20..(round + 1) << 20 {
                     let message = channel.publish(format!("{number:256}")).await.unwrap();
                     sender.send((number, message)).await.unwrap_or_default();
                 }

@@ -121,7 +121,7 @@ async fn half_open(victim: SocketAddr) -> usize {
                 let connection = destination_cid(&packet[..length]).unwrap_or_default().to_vec();
                 let said = said.entry(connection).or_default();
                 *said = said.saturating_add(1);
-                Some(victim).filter(|_| *said <= HELLO_DATAGRAMS)
+                (*said <= HELLO_DATAGRAMS).then_some(victim)
             };
             if from == victim {
                 from_victim.fetch_add(length, Ordering::Relaxed);

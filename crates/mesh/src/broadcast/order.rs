@@ -178,7 +178,7 @@ impl RunOrder {
 
     /// Returns the streams that `stream` waits for.
     pub(crate) fn awaited_by(&self, stream: &StreamId) -> Vec<StreamId> {
-        self.waiting.get(stream).map(|waiting| waiting.awaited.clone()).unwrap_or_default()
+        self.waiting.get(stream).map_or_default(|waiting| waiting.awaited.clone())
     }
 
     /// Returns the streams that wait for `stream`.

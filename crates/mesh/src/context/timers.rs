@@ -465,7 +465,7 @@ mod tests {
                     _ => {
                         let first = naive.iter().map(|(timer, at)| (*at, timer.clone())).min();
                         let due = first.filter(|(first, _)| *first <= at).map(|(_, timer)| timer);
-                        prop_assert_eq!(timers.pop_due(at), due.clone());
+                        prop_assert_eq!(&timers.pop_due(at), &due);
                         due.map(|timer| naive.remove(&timer));
                     }
                 }

@@ -200,8 +200,7 @@ impl Epochs {
         }
         let displaced = reaction == Reaction::Yield;
         if self.recovery.reports[usize::from(displaced)].take(now, 1, CONFLICT_INTERVAL) {
-            let addresses =
-                notice.record().map(|record| record.facts().addresses.clone()).unwrap_or_default();
+            let addresses = notice.record().map_or_default(|record| record.facts().addresses.clone());
             env.cx.emit(Event::IdentityConflict { epoch: notice.epoch(), addresses, displaced });
         }
         if displaced {

@@ -108,10 +108,8 @@ impl Reservoir {
 
     fn key(&self, node: NodeId) -> u64 {
         // Keyed SplitMix64 over the words of the id: uniform, and not predictable by peers.
-        node.as_bytes().chunks_exact(8).fold(self.secret, |state, chunk| {
-            let mut word = [0; 8];
-            word.copy_from_slice(chunk);
-            let mut z = (state ^ u64::from_le_bytes(word)).wrapping_add(0x9e37_79b9_7f4a_7c15);
+        node.as_bytes().as_chunks().0.iter().fold(self.secret, |state, word| {
+            let mut z = (state ^ u64::from_le_bytes(*word)).wrapping_add(0x9e37_79b9_7f4a_7c15);
             z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
             z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
             z ^ (z >> 31)

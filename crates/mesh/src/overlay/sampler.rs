@@ -68,9 +68,9 @@ impl Sampler {
     }
 
     fn digest(&self, node: NodeId) -> u64 {
-        let words = node.as_bytes().chunks_exact(8).zip(self.words);
+        let words = node.as_bytes().as_chunks().0.iter().zip(self.words);
         words.fold(0, |digest, (bytes, key)| {
-            let word = bytes.try_into().map_or(0, u64::from_le_bytes);
+            let word = u64::from_le_bytes(*bytes);
             mix(digest ^ word ^ key)
         })
     }

@@ -30,7 +30,7 @@ impl Publisher {
 
     /// Implements `Node::take_signed`.
     pub(crate) fn take_signed(&mut self) -> Vec<LoggedBatch> {
-        self.signed.as_mut().map(std::mem::take).unwrap_or_default()
+        self.signed.as_mut().map_or_default(std::mem::take)
     }
 
     pub(crate) fn has_signed(&self) -> bool {

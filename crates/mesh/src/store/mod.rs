@@ -164,7 +164,7 @@ impl Store {
 
     pub(crate) fn take_journal(&mut self) -> Vec<LoggedBatch> {
         self.collected = self.kept;
-        self.journal.as_mut().map(std::mem::take).unwrap_or_default()
+        self.journal.as_mut().map_or_default(std::mem::take)
     }
 
     /// Sets the channels whose batches the driver writes to disk.

@@ -260,7 +260,7 @@ impl Feed {
         let (mut size, mut since_ms) = (0, u64::MAX);
         let cursor = || {
             let cursor = self.messages.cursor().inspect(|cursor| since_ms = cursor.since_ms);
-            let cursor = cursor.map(|cursor| Bytes::from(cursor.to_bytes())).unwrap_or_default();
+            let cursor = cursor.map_or_default(|cursor| Bytes::from(cursor.to_bytes()));
             size = cursor.len();
             // Without its cursor, a checkpoint has only its time.
             Some(cursor).filter(|cursor| cursor.len() + 64 <= shared.mesh().max_message()).unwrap_or_default()

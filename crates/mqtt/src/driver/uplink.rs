@@ -146,7 +146,7 @@ impl Uplink for MeshUplink {
         let is_presence = matches!(key, Some(Key::Listener(_)));
         let channel = self.mesh.channel(if is_presence { LISTENERS_CHANNEL } else { STATE_CHANNEL });
         let name = channel.name().map_err(|error| refusal(&error.clone().into()))?.clone();
-        let message = channel.message(value).key(key.map(Key::encode).unwrap_or_default());
+        let message = channel.message(value).key(key.map_or_default(Key::encode));
         let published = message.now().map_err(|error| refusal(&error))?.ok_or(Rejection::Busy)?;
         // Replies wait only for sessions. Checkpoints precede those in the same stream.
         if matches!(key, Some(Key::Session(_))) {

@@ -90,7 +90,7 @@ impl Flights {
 
     pub(super) fn records(&self) -> Vec<FlightRecord> {
         let record = |flight: &Flight| {
-            let id = flight.tracking.map(|(id, _)| id).unwrap_or_default();
+            let id = flight.tracking.map_or_default(|(id, _)| id);
             let pid = if matches!(flight.stage, Stage::Complete) { 0 } else { flight.pid.value().into() };
             let is_received = !matches!(flight.stage, Stage::Publish(_));
             FlightRecord { pid, stream: id.series, sequence: id.number, is_received }

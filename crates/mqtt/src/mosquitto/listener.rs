@@ -244,7 +244,7 @@ fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
     let others = if host.eq_ignore_ascii_case("localhost") {
         vec![(Ipv6Addr::LOCALHOST, port).into()]
     } else {
-        text.to_socket_addrs().map(Iterator::collect).unwrap_or_default()
+        text.to_socket_addrs().map_or_default(Iterator::collect)
     };
     for address in others {
         if !addresses.contains(&address) && UdpSocket::bind((address.ip(), 0)).is_ok() {

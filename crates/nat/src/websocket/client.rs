@@ -121,8 +121,7 @@ impl<'a> Server<'a> {
                 Err(error) => Err(error.to_string()),
             };
             opened.map_err(|reason| {
-                let ignored =
-                    ignored.map(|error| format!("{error}; it was ignored, and ")).unwrap_or_default();
+                let ignored = ignored.map_or_default(|error| format!("{error}; it was ignored, and "));
                 WebSocketError::of_proxy(self.host, format!("{ignored}{reason}"))
             })
         })

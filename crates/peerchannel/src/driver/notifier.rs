@@ -162,7 +162,7 @@ fn to_mesh_event(cx: &Context, event: Event) -> Option<MeshEvent> {
                 name,
                 epoch,
                 suspended: member.as_ref().is_some_and(|member| member.suspended),
-                metadata: member.map(|member| member.metadata).unwrap_or_default(),
+                metadata: member.map_or_default(|member| member.metadata),
             }
         }
         Event::MemberChanged { node, name } => {

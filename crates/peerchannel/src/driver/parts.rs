@@ -98,7 +98,7 @@ impl Parts {
     }
 
     pub(crate) fn awaited_archives(&self) -> Vec<StoreId> {
-        self.outbox.as_ref().map(|(_, settler)| settler.awaited()).unwrap_or_default()
+        self.outbox.as_ref().map_or_default(|(_, settler)| settler.awaited())
     }
 
     pub(crate) const fn host(&self) -> &Arc<Host> {

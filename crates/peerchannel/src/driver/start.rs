@@ -157,7 +157,7 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
             return Err(JoinError::NameOfCertificate { certified, asked });
         }
     }
-    let sealed = member.as_ref().map(|it| it.credential().sealed_channels().clone()).unwrap_or_default();
+    let sealed = member.as_ref().map_or_default(|it| it.credential().sealed_channels().clone());
     let max_message = plan.config.mesh.max_message;
     if !sealed.is_empty() {
         sealing::allow_for_overhead(&mut plan.config.mesh);
@@ -184,7 +184,7 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
     }
     let epoch = node.next_epoch(mesh, outbox.as_deref().map_or(0, Outbox::epoch_min)).await?;
     let delegate = Delegate { mesh, node: node.state().id(), epoch, name: plan.name.clone() };
-    let history_trust = loaded.as_mut().map(|loaded| std::mem::take(&mut loaded.history)).unwrap_or_default();
+    let history_trust = loaded.as_mut().map_or_default(|loaded| std::mem::take(&mut loaded.history));
     let reloader = loaded.map(|loaded| loaded.delegate(delegate, registry.clone())).transpose()?;
     let certification = reloader.as_ref().map(|reloader| reloader.certification().clone());
     if let Some(certification) = &certification {
@@ -310,7 +310,7 @@ async fn assemble(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinE
         ),
         _ => None,
     };
-    let earlier = runs.as_ref().map(|runs| runs.earlier().clone()).unwrap_or_default();
+    let earlier = runs.as_ref().map_or_default(|runs| runs.earlier().clone());
     // Any other resolver decides which nodes belong to the mesh.
     let former_member = if discovery.uses_lan() { earlier.member } else { None };
     if let Some(address) = former_member {

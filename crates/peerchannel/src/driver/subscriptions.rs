@@ -43,7 +43,7 @@ impl Subscriptions {
     /// Refills lagging lossless subscriptions from retention, and reports their positions to the core.
     pub(super) fn catch_up(&mut self, cx: &Context) {
         cx.core.with(|core, now| {
-            let unwritten = cx.parts.store().map(|store| store.writer().behind()).unwrap_or_default();
+            let unwritten = cx.parts.store().map_or_default(|store| store.writer().behind());
             self.consumers.catch_up(&cx.registry, unwritten, core, now);
             if let Some(store) = cx.parts.store() {
                 store.report_synced(core, now);

@@ -169,7 +169,7 @@ impl<'a> Members<'a> {
     }
 
     fn read<T: Default>(&self, read: impl FnOnce(&Node, Time) -> T) -> T {
-        self.0.upgrade().map(|core| core.with(|core, now| read(core, now))).unwrap_or_default()
+        self.0.upgrade().map_or_default(|core| core.with(|core, now| read(core, now)))
     }
 }
 

@@ -90,7 +90,7 @@ impl Relays {
     pub(super) async fn await_homes(&self) -> Vec<Home> {
         let mut homes = self.homes();
         let ready = homes.wait_for(|homes| !homes.is_empty() || !self.expects_home).await;
-        ready.map(|homes| homes.clone()).unwrap_or_default()
+        ready.map_or_default(|homes| homes.clone())
     }
 
     /// Lists a relay as a home relay until its session ends or the future is dropped. Returns immediately if

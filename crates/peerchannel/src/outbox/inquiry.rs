@@ -128,7 +128,7 @@ impl Facts for Inquiry<'_> {
 
     fn has_passed(&mut self, range: &StreamRange) -> bool {
         let positions = self.positions.get_or_insert_with(|| {
-            self.host.memory().map(|memory| memory.positions(&Channels::All)).unwrap_or_default()
+            self.host.memory().map_or_default(|memory| memory.positions(&Channels::All))
         });
         positions.get(range.stream()).is_some_and(|at| range.last() <= *at)
     }

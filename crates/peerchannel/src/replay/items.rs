@@ -59,8 +59,7 @@ fn convert_batch(
     items: &mut Vec<Incoming>,
 ) {
     let LoggedBatch { stream, batch, .. } = logged;
-    let name =
-        checked.publisher.as_ref().map(|publisher| publisher.record.facts().name.clone()).unwrap_or_default();
+    let name = checked.publisher.as_ref().map_or_default(|publisher| publisher.record.facts().name.clone());
     let filtered = |first, last| Gap {
         history: true,
         ..Gap::new(stream.clone(), name.clone(), first, last, GapReason::Filtered)

@@ -294,11 +294,11 @@ impl Env for Subscriber {
     }
 
     fn positions(&self) -> Cut {
-        self.host.memory().map(|memory| memory.positions(self.inlet.channels())).unwrap_or_default()
+        self.host.memory().map_or_default(|memory| memory.positions(self.inlet.channels()))
     }
 
     fn last_before_join(&self, stream: &StreamId) -> Sequence {
-        self.host.memory().map(|memory| memory.last_before_join(stream)).unwrap_or_default()
+        self.host.memory().map_or_default(|memory| memory.last_before_join(stream))
     }
 
     fn verify(&mut self, source: Source, logged: &LoggedBatch) -> Result<Checked, Failure> {
@@ -358,7 +358,7 @@ impl Env for Subscriber {
     fn attach(&mut self, replayed: BTreeSet<StreamId>, horizon_ms: u64, since_ms: Option<u64>) -> Cut {
         self.inlet.follow_history(replayed, horizon_ms);
         self.host.registry().attach(&self.inlet);
-        let cut = self.host.memory().map(|memory| memory.cut(&self.inlet, since_ms)).unwrap_or_default();
+        let cut = self.host.memory().map_or_default(|memory| memory.cut(&self.inlet, since_ms));
         if let Some(history) = &mut self.history {
             history.reports.extend(history.arrivals.take_reports().into_iter().map(Incoming::Incomplete));
         }

@@ -264,7 +264,7 @@ impl Unsealer {
         };
         let mut progress = self.progress(&wanted, waker);
         let own = self.sealing.keys.with(|keyring, now| keyring.candidates(&message.channel, &envelope, now));
-        let sent = progress.as_mut().map(|progress| std::mem::take(&mut progress.keys)).unwrap_or_default();
+        let sent = progress.as_mut().map_or_default(|progress| std::mem::take(&mut progress.keys));
         let mut try_key = |key: &Zeroizing<[u8; 32]>| {
             let key = MessageKey::new(key);
             Some((key.open(&message.key, sealed, &mut self.buffer)?, Arc::new(key)))

@@ -318,7 +318,7 @@ async fn drive(
 ) -> Option<()> {
     tokio::select! {
         ended = &mut driver => {
-            let why = ended.err().map(|error| text_of(&error)).unwrap_or_default();
+            let why = ended.err().map_or_default(|error| text_of(&error));
             tracing::warn!(why, "the connection to the database ended; clients are told to try again");
         }
         () = session.failed.notified() => {}

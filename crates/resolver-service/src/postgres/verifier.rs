@@ -135,7 +135,7 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<HandshakeSignatureValid, Error> {
         // The equivalent function in `rustls` rejects X.509 version 1 certificates.
         let mapping = self.algorithms.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
-        let algorithms = mapping.map(|(_, algorithms)| *algorithms).unwrap_or_default();
+        let algorithms = mapping.map_or_default(|(_, algorithms)| *algorithms);
         if has_signed(&parse(der)?, algorithms, message, signed.signature()) {
             return Ok(HandshakeSignatureValid::assertion());
         }

@@ -73,7 +73,7 @@ impl Cache {
         let is_full = self.entries.len() >= INSTANCES_MAX && !self.entries.contains_key(&name);
         let evicted = if is_full { self.evict(wanted) } else { 0 };
         let Sighting { tag, node, host, link, addresses, further, mut expires } = sighting;
-        let mut links = self.entries.remove(&name).map(|entry| entry.links).unwrap_or_default();
+        let mut links = self.entries.remove(&name).map_or_default(|entry| entry.links);
         if let Some(at) = links.iter().position(|known| known.link == link) {
             let known = links.swap_remove(at);
             // The short lifetime of a unicast answer does not shorten that of a multicast one.

@@ -91,7 +91,7 @@ impl Interfaces {
     }
 
     fn on(&self, link: LinkId) -> &[IfAddr] {
-        self.links.get(&link).map(Vec::as_slice).unwrap_or_default()
+        self.links.get(&link).map_or_default(Vec::as_slice)
     }
 }
 

@@ -140,7 +140,7 @@ impl Authorities {
     /// Returns whether a trust anchor directly issued any of the CRLs in `lists`.
     #[must_use]
     pub fn issued_any(&self, lists: &[u8]) -> bool {
-        let crls = Revocations::read(lists).map(|lists| lists.crls).unwrap_or_default();
+        let crls = Revocations::read(lists).map_or_default(|lists| lists.crls);
         crls.iter().any(|crl| self.anchors().iter().any(|anchor| crl.is_issued_by(anchor)))
     }
 

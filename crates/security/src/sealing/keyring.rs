@@ -396,7 +396,7 @@ impl Keyring {
     ) -> Vec<Zeroizing<[u8; 32]>> {
         let lineage = Lineage::of(to).ok().filter(|lineage| !self.expelled(now).applies_to(lineage));
         let lineage = lineage.filter(|_| to.rights().may_read(channel));
-        lineage.map(|lineage| self.recover(channel, envelope, Some(&lineage), now).keys).unwrap_or_default()
+        lineage.map_or_default(|lineage| self.recover(channel, envelope, Some(&lineage), now).keys)
     }
 
     /// Returns whether the grants of a member with these rights open an envelope.

@@ -32,8 +32,7 @@ impl Row {
     pub fn cells(&self) -> [String; 5] {
         let unit = self.unit();
         let target = self.bound.map(|bound| {
-            let limit =
-                super::Metric::named(&self.metric).map(|metric| bound.show(metric)).unwrap_or_default();
+            let limit = super::Metric::named(&self.metric).map_or_default(|metric| bound.show(metric));
             match self.over {
                 super::Over::Worst => limit,
                 super::Over::P99 => format!("{limit} p99"),
@@ -143,7 +142,7 @@ fn violations(outcome: &Outcome) -> String {
             continue;
         }
         shown.push(&violation.rule);
-        let place = violation.node.map(|node| format!(", node {node}")).unwrap_or_default();
+        let place = violation.node.map_or_default(|node| format!(", node {node}"));
         let (at, rule, what) = (violation.at, &violation.rule, &violation.text);
         let _ = writeln!(text, "  violation at {at:.3} s{place}: {rule}: {what}");
     }

@@ -93,7 +93,7 @@ pub enum ScenarioError {
 }
 
 fn did_you_mean(near: &Option<String>) -> String {
-    near.as_ref().map(|name| format!("; did you mean `{name}`?")).unwrap_or_default()
+    near.as_ref().map_or_default(|name| format!("; did you mean `{name}`?"))
 }
 
 impl Scenario {

@@ -93,7 +93,7 @@ fn verdict(sections: &[Section], commit: Option<&str>) -> String {
         [] => "Every target is met and every invariant held".to_owned(),
         some => format!("Not all is met: see {}", some.join(", ")),
     };
-    let commit = commit.map(|commit| format!(" (commit {commit})")).unwrap_or_default();
+    let commit = commit.map_or_default(|commit| format!(" (commit {commit})"));
     format!("{met}, in {runs} runs of code `{code}`{commit}.")
 }
 
@@ -145,6 +145,6 @@ fn heading(section: &Section) -> String {
 /// Capitalizes a title and appends a full stop.
 fn sentence(title: &str) -> String {
     let mut letters = title.chars();
-    let first: String = letters.next().map(|first| first.to_uppercase().collect()).unwrap_or_default();
+    let first: String = letters.next().map_or_default(|first| first.to_uppercase().collect());
     format!("{first}{}.", letters.as_str())
 }

@@ -125,9 +125,9 @@ impl World {
         let (id, life, epoch) = (host.id, host.life, host.epoch);
         let place = address(index, host.place.region, host.moves);
         let mut seed = [0; 32];
-        for (number, part) in (0u64..).zip(seed.chunks_exact_mut(8)) {
+        for (number, part) in (0u64..).zip(seed.as_chunks_mut().0) {
             let own = mix(self.plan.seed ^ (u64::from(index) << 32 | u64::from(life)));
-            part.copy_from_slice(&mix(own ^ number).to_le_bytes());
+            *part = mix(own ^ number).to_le_bytes();
         }
         let me = Me {
             mesh: MESH,

@@ -86,11 +86,8 @@ impl Storage {
         let (other_bytes, free_bytes) = (self.index.bytes() + reserve.bytes(), reserve.free_bytes());
         self.index.read(|View { meta, .. }| {
             let rule = |(index, (channels, limits)): (usize, &(Channels, Limits))| {
-                let cost = meta
-                    .pools
-                    .get(&Pool::Messages(Some(index)).number())
-                    .map(|pool| pool.cost)
-                    .unwrap_or_default();
+                let cost =
+                    meta.pools.get(&Pool::Messages(Some(index)).number()).map_or_default(|pool| pool.cost);
                 let bytes = cost.nominal.max(cost.disk.saturating_sub(self.rules.overhead_bytes()));
                 RuleUsage { channels: channels.clone(), bytes, bytes_max: limits.bytes, age_max: limits.age }
             };

@@ -23,7 +23,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn unhex(text: &str) -> Bytes {
-    let digits = text.trim().as_bytes().chunks_exact(2);
+    let digits = text.trim().as_bytes().as_chunks::<2>().0.iter();
     digits.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap()).collect()
 }
 

@@ -101,7 +101,7 @@ impl Reader {
         Ok(Self {
             subscription: subscription.history_with_echo(history).await.map_err(|_| GroupError::Left)?,
             positions: Positions::default(),
-            ids: mark.as_ref().map(|(index, cursor)| IdWindow::at(*index, cursor)).unwrap_or_default(),
+            ids: mark.as_ref().map_or_default(|(index, cursor)| IdWindow::at(*index, cursor)),
             index: mark.as_ref().map_or(reset.first_index, |(index, _)| *index),
             marks: mark.into_iter().collect(),
             start_ms: place.map(|place| place.start_ms).or(starts_at_oldest.then_some(0)),

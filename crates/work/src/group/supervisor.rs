@@ -1,7 +1,6 @@
 //! The task behind a [`Consumer`](super::Consumer). It keeps the worker linked to the elected dispatcher, and
 //! runs the dispatcher while this node is elected.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -180,8 +179,8 @@ fn last_checkpoint(ended: Option<Result<Option<Checkpoint>, JoinError>>) -> Opti
 
 impl Connector {
     /// Keeps the worker linked to the dispatcher on another node.
-    async fn follow(&self, dispatcher: Option<NodeId>) -> Infallible {
-        let Some(dispatcher) = dispatcher else { return pending().await };
+    async fn follow(&self, dispatcher: Option<NodeId>) -> ! {
+        let Some(dispatcher) = dispatcher else { pending().await };
         let mesh = &self.settings.mesh;
         let (channel, mut delay) = (mesh.channel(self.settings.names.workers()), RECONNECT_MIN);
         loop {
@@ -204,11 +203,11 @@ impl Connector {
     }
 
     /// Keeps the worker linked to the dispatcher on this node.
-    async fn follow_local(&self, me: NodeId, arrivals: &mpsc::Sender<Arrival>) -> Infallible {
+    async fn follow_local(&self, me: NodeId, arrivals: &mpsc::Sender<Arrival>) -> ! {
         loop {
             let (near, far) = tokio::io::duplex(PIPE_BYTES);
             if arrivals.send((me, Box::new(far))).await.is_err() {
-                return pending().await;
+                pending::<!>().await;
             }
             self.serve(near).await;
             sleep(RECONNECT_MIN).await;

@@ -109,7 +109,7 @@ async fn check_join(mesh: &Mesh, events: Events, time_limit: Duration) -> Vec<Fi
     let seen = watch(events, deadline).await;
     // A peer may have dialed this node before its resolvers answered, so wait for them.
     let resolvers = loop {
-        let resolvers = mesh.status().await.map(|status| status.resolvers).unwrap_or_default();
+        let resolvers = mesh.status().await.map_or_default(|status| status.resolvers);
         let all_answered =
             resolvers.iter().all(|resolver| resolver.error.is_some() || resolver.found.is_some());
         if all_answered || Instant::now() >= deadline {

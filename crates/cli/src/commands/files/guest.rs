@@ -59,7 +59,7 @@ pub(super) async fn host(
 fn enrolled_directories(settings: &Settings) -> Vec<String> {
     let mut options = settings.complete(MeshOptions::default());
     options.member_file = options.mesh_name.as_ref().and_then(|mesh| member_file(mesh, &options).ok()?);
-    session::contacts(&options).map(|ticket| ticket.directories().to_vec()).unwrap_or_default()
+    session::contacts(&options).map_or_default(|ticket| ticket.directories().to_vec())
 }
 
 /// Prints the command that receives the files. Returns only if its ticket expires unused.

@@ -51,7 +51,7 @@ fn section(command: &Command, level: usize, shared: &[&Arg]) -> String {
         text += &format!("\nIts short name is `{alias}`.\n");
     }
     let notes = command.get_after_long_help().or(command.get_after_help());
-    let notes = notes.map(|notes| format!("\n```text\n{notes}\n```\n")).unwrap_or_default();
+    let notes = notes.map_or_default(|notes| format!("\n```text\n{notes}\n```\n"));
     if command.has_subcommands() {
         text += &notes;
         text.extend(command.get_subcommands().map(|subcommand| section(subcommand, level + 1, shared)));
@@ -93,8 +93,8 @@ fn lists(arguments: &[&Arg], level: usize) -> String {
 }
 
 fn item(argument: &Arg) -> String {
-    let short = argument.get_short().map(|short| format!("`-{short}`, ")).unwrap_or_default();
-    let help = argument.get_long_help().or(argument.get_help()).map(escape).unwrap_or_default();
+    let short = argument.get_short().map_or_default(|short| format!("`-{short}`, "));
+    let help = argument.get_long_help().or(argument.get_help()).map_or_default(escape);
     let mut text = format!("- {short}`{argument}`: {}", help.replace('\n', " "));
     if !argument.get_action().takes_values() {
         return text + "\n";
@@ -105,7 +105,7 @@ fn item(argument: &Arg) -> String {
     text += "\n";
     if !argument.is_hide_possible_values_set() {
         for value in argument.get_possible_values().iter().filter(|value| !value.is_hide_set()) {
-            let help = value.get_help().map(|help| format!(": {}", escape(help))).unwrap_or_default();
+            let help = value.get_help().map_or_default(|help| format!(": {}", escape(help)));
             text += &format!("  - `{}`{help}\n", value.get_name());
         }
     }

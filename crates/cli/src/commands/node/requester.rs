@@ -132,7 +132,7 @@ fn member_reply(from: NodeId, body: &[u8], members: &[MemberInfo]) -> MemberRepl
 
 fn name_of(node: NodeId, members: &[MemberInfo]) -> String {
     let member = members.iter().find(|member| member.node == node);
-    member.map(|member| member.name.as_str().to_owned()).unwrap_or_default()
+    member.map_or_default(|member| member.name.as_str().to_owned())
 }
 
 /// Describes an error. A responder's own reason is passed on verbatim, because a client may parse it.

@@ -1,6 +1,5 @@
 //! The early note of `publish --stored` that the mesh has too few archives for the channel.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ const GRACE: Duration = Duration::from_secs(1);
 
 /// Prints a note if fewer than `copies` archives can store the channel. The command keeps waiting, because one may be
 /// about to start.
-pub(super) async fn explain_shortage(mesh: &Mesh, channel: &str, copies: Option<usize>) -> Infallible {
+pub(super) async fn explain_shortage(mesh: &Mesh, channel: &str, copies: Option<usize>) -> ! {
     if let (Some(copies), Ok(channel)) = (copies, ChannelName::new(channel))
         && mesh.wait_members().await.is_ok()
     {
@@ -30,7 +29,7 @@ pub(super) async fn explain_shortage(mesh: &Mesh, channel: &str, copies: Option<
         } else if running < copies {
             format!("only {running} of them can answer: start another, or lower --stored")
         } else {
-            return pending().await;
+            pending::<!>().await
         };
         tell(&format!("note: --stored {copies} waits for archives, but {why}"));
     }

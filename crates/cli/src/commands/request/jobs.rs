@@ -138,7 +138,7 @@ enum JsonLine<'a> {
 impl Report {
     fn bytes(self, line: u64, answer: &Answer) -> Vec<u8> {
         if let Self::Text(format) = self {
-            return answer.result.as_ref().map(|reply| format.bytes("", reply)).unwrap_or_default();
+            return answer.result.as_ref().map_or_default(|reply| format.bytes("", reply));
         }
         let worker = answer.worker.map(|worker| worker.to_string());
         let event = match &answer.result {

@@ -15,7 +15,7 @@ const DAY: Duration = Duration::from_hours(24);
 
 pub(super) fn info(Contents { id, health, channels, damage, .. }: &Contents) -> String {
     let id = id.map_or_else(|| "none yet: this is a backup".to_owned(), |id| format!("{id:016x}"));
-    let free = health.free_bytes.map(|free| format!(", {} free", DecimalBytes(free))).unwrap_or_default();
+    let free = health.free_bytes.map_or_default(|free| format!(", {} free", DecimalBytes(free)));
     let mut lines = vec![
         format!("id       {id}"),
         format!("disk     {}{free}", DecimalBytes(health.disk_bytes)),

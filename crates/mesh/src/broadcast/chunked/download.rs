@@ -395,7 +395,7 @@ impl ChunkTransfers {
 
     /// Cancels the requests for a message's chunks, and drops its reassembly.
     pub(crate) fn cancel_reassembly(&mut self, cx: &mut Context, streams: &mut StreamTable, key: &MessageId) {
-        let cancellations = self.reassemblies.get(key).map(Reassembly::cancellations).unwrap_or_default();
+        let cancellations = self.reassemblies.get(key).map_or_default(Reassembly::cancellations);
         send_chunk_requests(cx, key, cancellations);
         self.drop_reassembly(streams, key);
     }

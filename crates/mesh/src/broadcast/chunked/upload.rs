@@ -126,7 +126,7 @@ impl UploadQueue {
     /// Adds a chunk to those that a neighbor has requested, and starts the upload. Returns `false` if too many uploads to
     /// that neighbor are pending.
     fn add_chunk(&mut self, key: &MessageId, link: LinkId, index: usize, now: Time) -> bool {
-        let mut wanted = self.get_mut(key, link).map(|upload| upload.wanted.clone()).unwrap_or_default();
+        let mut wanted = self.get_mut(key, link).map_or_default(|upload| upload.wanted.clone());
         wanted.insert(index);
         self.enqueue(key, link, wanted, CHUNK_BYTES, now).is_some()
     }
@@ -313,7 +313,7 @@ impl ChunkTransfers {
     /// Returns the manifest of a message whose chunks this node may forward.
     fn manifest_of(&self, env: &Env<'_>, key: &MessageId) -> Option<Arc<Manifest>> {
         if let Some(reassembly) = self.reassemblies.get(key) {
-            return Some(reassembly.manifest().clone()).filter(|_| may_forward(env.policy, key, reassembly));
+            return may_forward(env.policy, key, reassembly).then(|| reassembly.manifest().clone());
         }
         env.store.find(&key.0, key.1)?.batch.manifest().cloned()
     }

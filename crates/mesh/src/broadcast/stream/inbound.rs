@@ -378,7 +378,7 @@ impl Inbound {
     /// Returns the last message that is known to exist.
     pub(crate) fn known_through(&self) -> Sequence {
         let announced = self.sources.furthest();
-        let held = self.held.last_key_value().map(|(s, _)| *s).unwrap_or_default();
+        let held = self.held.last_key_value().map_or_default(|(s, _)| *s);
         announced.max(held).max(self.contiguous)
     }
 

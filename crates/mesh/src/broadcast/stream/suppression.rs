@@ -237,7 +237,7 @@ impl Inbound {
     /// it.
     pub(crate) fn end_suppression(&mut self) -> Vec<LinkId> {
         self.unused_batches = 0;
-        self.suppression.as_mut().map(|suppression| std::mem::take(&mut suppression.by)).unwrap_or_default()
+        self.suppression.as_mut().map_or_default(|suppression| std::mem::take(&mut suppression.by))
     }
 }
 

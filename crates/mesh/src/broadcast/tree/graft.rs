@@ -233,7 +233,9 @@ impl Plumtree {
         }
         let is_repeat =
             state.last_pruned.is_some_and(|(link, at)| link == from && now.since(at) < PRUNE_INTERVAL);
-        state.last_pruned = Some((from, now)).filter(|_| !is_repeat).or(state.last_pruned);
+        if !is_repeat {
+            state.last_pruned = Some((from, now));
+        }
         if let Some(faster) = instead {
             send_graft(env.cx, faster, &[tree]);
         }

@@ -64,7 +64,7 @@ impl Publisher {
             return env.cx.report_violation(from, "a roll call on a link without the feature");
         }
         let also_called = self.peers.of_mut(link).also_called.take_if(|(nonce, _)| *nonce == call.nonce);
-        let mut others = also_called.map(|(_, ranges)| ranges).unwrap_or_default();
+        let mut others = also_called.map_or_default(|(_, ranges)| ranges);
         others.retain(|range| !call.count && range.stream().origin == call.messages.stream().origin);
         let allowed = self.peers.of_mut(link).calls.take(now, CALLS_PER_LINK_MAX, RATE_WINDOW);
         if !allowed {

@@ -206,8 +206,8 @@ fn message_is_committed_only_by_a_custodian_that_accepts_its_size() {
     let mut world = World::new(3, &config(4 * MIB));
     world.members[1].config = config(MIB);
     world.members[1].config.hold_back_bytes = 2 * MIB;
-    for index in 0..3 {
-        world.members[index].bootstrap = (0..index).collect();
+    for (index, member) in world.members.iter_mut().enumerate().take(3) {
+        member.bootstrap = (0..index).collect();
     }
     let has_committed = |world: &World, sequence: u64| {
         world.saw(0, |event| matches!(event, Event::Committed { through, .. } if through.get() >= sequence))
@@ -249,8 +249,8 @@ fn filter_runs_before_large_message_is_forwarded() {
 #[test]
 fn large_messages_are_served_as_history() {
     let mut world = World::new(3, &config(4 * MIB));
-    for index in 0..3 {
-        world.members[index].bootstrap = (0..index).collect();
+    for (index, member) in world.members.iter_mut().enumerate().take(3) {
+        member.bootstrap = (0..index).collect();
     }
     world.start(0);
     world.start(1);

@@ -207,8 +207,8 @@ fn nine_nodes_become_a_complete_graph_from_one_address() {
         world.start(index);
     }
     world.run_until(10 * SECOND, "complete", full_mesh);
-    for index in 0..9 {
-        assert_eq!(world.members[index].node.as_ref().unwrap().members().count(), 9);
+    for member in &world.members[..9] {
+        assert_eq!(member.node.as_ref().unwrap().members().count(), 9);
     }
 }
 
@@ -367,14 +367,9 @@ fn isolated_node_reconnects_when_network_returns() {
     world.cut.clear();
     world.run_until(15 * SECOND, "healed", full_mesh);
     world.run_for(5 * SECOND);
-    for index in 0..3 {
-        let alive = world.members[index]
-            .node
-            .as_ref()
-            .unwrap()
-            .members()
-            .filter(|m| m.status == MemberStatus::Alive)
-            .count();
+    for (index, member) in world.members[..3].iter().enumerate() {
+        let alive =
+            member.node.as_ref().unwrap().members().filter(|m| m.status == MemberStatus::Alive).count();
         assert_eq!(alive, 3, "node {index}: reports of failure were refuted");
     }
 }
@@ -398,8 +393,8 @@ fn small_mesh_opens_few_duplicate_links() {
         config.neighbors_high = config.neighbors_high.max(count - 1);
         let mut world = World::new(count, &config);
         let last = count - 1;
-        for index in 0..count {
-            world.members[index].bootstrap = [1, 3].map(|step| (index + step) % count).to_vec();
+        for (index, member) in world.members[..count].iter_mut().enumerate() {
+            member.bootstrap = [1, 3].map(|step| (index + step) % count).to_vec();
         }
         let complete = |world: &World| (0..last).all(|node| world.neighbors(node) == last - 1);
         (0..last).for_each(|index| world.start(index));

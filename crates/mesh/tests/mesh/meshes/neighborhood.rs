@@ -35,7 +35,7 @@ fn join_one_by_one(world: &mut World, count: usize) {
 }
 
 fn links(world: &World, index: usize) -> Vec<NeighborView> {
-    world.members[index].node.as_ref().map(|node| node.neighbors().collect()).unwrap_or_default()
+    world.members[index].node.as_ref().map_or_default(|node| node.neighbors().collect())
 }
 
 fn total(world: &World, of: impl Fn(&Stats) -> u64) -> u64 {

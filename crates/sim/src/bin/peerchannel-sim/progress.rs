@@ -31,7 +31,7 @@ impl ProgressLines {
         self.reported = Some(elapsed);
         let at = sample.at;
         let end = self.duration.as_secs_f64();
-        let memory = resident_bytes().map(|bytes| format!(", {} MiB", bytes >> 20)).unwrap_or_default();
+        let memory = resident_bytes().map_or_default(|bytes| format!(", {} MiB", bytes >> 20));
         Some(format!("{}: {at:.0} of {end:.0} s, {} nodes; {}{memory}", self.name, sample.up, times(elapsed)))
     }
 
@@ -45,7 +45,7 @@ impl ProgressLines {
 
 fn times(elapsed: Duration) -> String {
     let cpu = std::fs::read_to_string("/proc/self/stat").ok().and_then(|stat| cpu_seconds(&stat));
-    let cpu = cpu.map(|seconds| format!(", {seconds} s of CPU time")).unwrap_or_default();
+    let cpu = cpu.map_or_default(|seconds| format!(", {seconds} s of CPU time"));
     format!("{} s of real time{cpu}", elapsed.as_secs())
 }
 

@@ -97,7 +97,7 @@ impl<'a> Records<'a> {
             };
             let (batch, publisher) =
                 (record::parse_batch(body)?, self.snapshot.read(|view| view.publisher(&stream))?);
-            let name = publisher.map(|publisher| publisher.record.facts().name.clone()).unwrap_or_default();
+            let name = publisher.map_or_default(|publisher| publisher.record.facts().name.clone());
             for (sequence, _) in batch.messages() {
                 let Some(payload) = batch.payload_of(sequence) else { continue };
                 let Attributes { id, headers, .. } = batch.attributes(sequence);
