@@ -32,22 +32,27 @@ pub(crate) fn run(language: &str, args: &[&str]) -> Result<(), String> {
     }
     let command = match args {
         ["test", "--command", file] => path::absolute(file).map_err(at(Path::new(file)))?,
-        ["test"] => {
-            build_library()?;
-            process::build_command()?
-        }
+        ["test"] => process::build_command()?,
         _ => return Err(format!("{language}: unknown arguments {args:?}: use `test [--command FILE]`")),
     };
     let folder = scratch()?;
-    let archive = archive_for_host(&target_dir()?.join("debug/deps"), folder.path())?;
+    let archive = archive_for_host(build_library()?, folder.path())?;
     let (script, file) = if is_c { ("c.sh", archive) } else { ("nuget.sh", pack_nuget(folder.path())?) };
     process::run(offline(root().join("xtask/dist").join(script)).arg(file).env("PEERCHANNEL", command))
 }
 
 /// Builds the C library as the tests do, and returns its path.
 pub(crate) fn build_library() -> Result<PathBuf, String> {
-    process::run(&mut cargo(&["test", "--no-run", "--locked", "--workspace", "--test", "functions"]))?;
-    Ok(target_dir()?.join("debug/deps").join(LIBRARY))
+    let mut build = cargo(&["test", "--no-run", "--locked", "--workspace", "--test", "functions"]);
+    let messages = process::output(build.arg("--message-format=json-render-diagnostics"))?;
+    // Cargo leaves a library that only tests need in a folder whose name has a hash.
+    let mut files = messages.lines().filter_map(|line| serde_json::from_str(line).ok()).flat_map(files_of);
+    files.find(|file| file.ends_with(LIBRARY)).ok_or(format!("cargo has not built {LIBRARY}"))
+}
+
+/// Returns the files that a JSON message of cargo reports as built.
+fn files_of(mut message: serde_json::Value) -> Vec<PathBuf> {
+    serde_json::from_value(message["filenames"].take()).unwrap_or_default()
 }
 
 /// Runs `cargo xtask bench dotnet ARGS`.
@@ -61,7 +66,7 @@ pub(crate) fn bench(args: &[&str]) -> Result<(), String> {
         rest
     } else {
         process::run(&mut cargo(&["build", "--locked", "--release", "--package", "peerchannel-c"]))?;
-        archive_for_host(&target_dir()?.join("release"), folder.path())?;
+        archive_for_host(target_dir()?.join("release").join(LIBRARY), folder.path())?;
         pack_nuget(folder.path())?;
         args
     };
@@ -178,8 +183,8 @@ pub(crate) fn dotnet(verb: &str, project: impl AsRef<Path>, folder: &Path) -> Co
     dotnet
 }
 
-fn archive_for_host(built: &Path, folder: &Path) -> Result<PathBuf, String> {
-    archive(&format!("{}-unknown-linux-gnu", std::env::consts::ARCH), &[built.join(LIBRARY)], None, folder)
+fn archive_for_host(library: PathBuf, folder: &Path) -> Result<PathBuf, String> {
+    archive(&format!("{}-unknown-linux-gnu", std::env::consts::ARCH), &[library], None, folder)
 }
 
 fn archive_name(target: &str) -> String {
