@@ -37,6 +37,7 @@ mod codec;
 mod files;
 mod limits;
 mod message;
+mod order;
 mod record;
 mod topic;
 

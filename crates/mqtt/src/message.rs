@@ -12,6 +12,7 @@ use peerchannel::channel::Headers;
 use peerchannel::error::HeaderError;
 use peerchannel::membership::Epoch;
 
+use crate::order::Predecessor;
 use crate::record::ClientKey;
 use crate::topic::{self, OVERFLOW_CHANNEL};
 
@@ -93,6 +94,8 @@ pub(crate) struct Publication<'a> {
     pub(crate) client: Option<Arc<str>>,
     /// The number of this publish at its listener, by which a replay restores the order across topics.
     pub(crate) order: Option<u64>,
+    /// The client's previous message, which other listeners route first.
+    pub(crate) after: Option<Predecessor>,
     /// The id by which the mesh recognizes a QoS 2 message that is sent again to another listener.
     pub(crate) retry_id: Option<String>,
     /// Set together with `retry_id`.
@@ -155,6 +158,18 @@ pub(crate) fn qos_header(qos: QoS) -> Headers {
     let mut headers = Headers::new();
     headers.append(QOS, ["0", "1", "2"][qos as usize]).expect("a short header is valid");
     headers
+}
+
+/// Names a message's predecessor in its last header, unless the client's properties leave no room.
+///
+/// The name is that of [`Publication::order`], because earlier releases pass unknown headers to their clients. They read
+/// only the first header of this name, and take a value that is no number for a missing one.
+pub(crate) fn append_predecessor(headers: &mut Headers, after: Predecessor) {
+    let _ = headers.append(ORDER, after.to_string());
+}
+
+pub(crate) fn predecessor(headers: &Headers) -> Option<Predecessor> {
+    headers.iter().filter(|(name, _)| *name == ORDER).find_map(|(_, value)| Predecessor::parse(value))
 }
 
 /// A message as subscribers get it. They share one copy.
@@ -322,6 +337,7 @@ mod tests {
             packet,
             client: None,
             order: Some(1),
+            after: None,
             retry_id: None,
             exchange: None,
             recipient: None,

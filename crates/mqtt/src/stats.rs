@@ -71,6 +71,7 @@ stats! {
         unconfirmed: "Clients that were disconnected because their messages or sessions could not be stored",
         adopted: "Sessions that were taken over from another listener or an earlier run",
         replays: "Replays of history for sessions",
+        order_timeouts: "Times that messages of another listener were delivered without waiting longer for earlier ones",
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::shared::Shared;
 use crate::engine::{Placement, Rejection};
-use crate::message;
+use crate::message::{self, Position};
 use crate::topic::{self, OVERFLOW_CHANNEL};
 
 /// Number of channels after which most new topics share the overflow channel. It is half of what a node may use in
@@ -55,6 +55,11 @@ pub(super) struct Target {
 impl Target {
     fn new(channel: Channel) -> Self {
         Self { channel, stream: None, is_in_use: false }
+    }
+
+    /// Returns whether a message is in the stream that this listener has last published in here.
+    pub(super) fn contains(&self, id: Position) -> bool {
+        self.stream.is_some_and(|(_, series)| series == id.series)
     }
 
     /// Records a publish, and returns the hash that names its stream.

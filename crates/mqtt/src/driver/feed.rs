@@ -7,7 +7,7 @@ use bytes::Bytes;
 use peerchannel::channel::{Channels, IncompleteReason};
 use peerchannel::error::{HistoryError, Left};
 use peerchannel::membership::Epoch;
-use peerchannel::security::Rights;
+use peerchannel::security::{Right, Rights};
 use peerchannel::{Cursor, History, Incoming, Mesh, Subscription};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
@@ -16,8 +16,10 @@ use super::rebase::{Overlap, lacks_archive};
 use super::records::Relisting;
 use super::shared::Shared;
 use super::uplink::MeshUplink;
+use super::values::Values;
 use crate::engine::{Engine, SessionId};
-use crate::message::{Message, RETAINED_KEY, unix_ms};
+use crate::message::{self, Message, Position, RETAINED_KEY};
+use crate::order::{Arrival, Sequencer};
 use crate::record::EMPTY_CHANNEL;
 
 /// Interval between checkpoints. After a crash, a client can get again what it has acknowledged in this time.
@@ -43,9 +45,15 @@ const REBASE_TIMEOUT: Duration = Duration::from_secs(8);
 pub(super) struct Feed {
     /// Every message, with a cursor. It includes this node's own, so that the cursor passes them.
     messages: Subscription,
-    /// The same channels without superseded values.
-    values: Subscription,
+    values: Values,
     overlap: Overlap,
+    sequencer: Sequencer,
+    /// A cursor that covers messages which the sequencer held, with their ticket.
+    early_cursor: Option<(Option<Cursor>, u64)>,
+    /// The origin of the sequencer's time.
+    began: Instant,
+    /// The time at which the whole of `WAIT_MAX` is available again.
+    refilled_at: Instant,
     /// The node's epoch when the listener started.
     epoch: Epoch,
 }
@@ -64,6 +72,10 @@ pub(super) fn topics(mesh: &Mesh) -> Option<Subscription> {
 
 fn reads_topics(rights: &Rights) -> bool {
     "#".parse().is_ok_and(|all| rights.check_read(&Channels::Matching(all)).is_ok())
+}
+
+fn reads_all_topics(rights: &Rights) -> bool {
+    "#".parse().is_ok_and(|all| rights.holds(&Right::Read(all)))
 }
 
 /// Returns whether the mesh has an archive of any topic, or expects one to return.
@@ -92,21 +104,27 @@ impl Feed {
         let floor = is_archived(mesh).then(|| shared.with(Engine::inherit_floor)).flatten();
         let cursor = floor.and_then(|floor| Cursor::from_bytes(&floor.cursor).ok());
         // In this order, a value is retained by the time that its message is routed.
-        let values = subscribe(mesh, History::Latest).await?;
+        let values = Values::open(mesh).await?;
         let messages = match subscribe(mesh, cursor.map_or(History::Last(0), History::From)).await {
             Ok(messages) => messages,
             Err(_) => subscribe(mesh, History::Last(0)).await?,
         };
-        Ok(Self { values, messages, overlap: Overlap::default(), epoch: mesh.epoch() })
+        Ok(Self {
+            values,
+            messages,
+            overlap: Overlap::default(),
+            sequencer: Sequencer::default(),
+            early_cursor: None,
+            began: Instant::now(),
+            refilled_at: Instant::now(),
+            epoch: mesh.epoch(),
+        })
     }
 
     /// Reads the retained messages, skips the history, and takes the first checkpoints. Cancel safe.
     pub(super) async fn load(&mut self, shared: &Shared) {
+        self.values.load(shared).await;
         let mut deadline = Instant::now() + LOAD_TIMEOUT;
-        while let Ok(Some(item)) = timeout_at(deadline, self.values.next_in_history()).await {
-            deadline = Instant::now() + LOAD_TIMEOUT;
-            self.read_values(shared, Some(item));
-        }
         // Each session gets these messages, and reports their losses, in its own replay.
         while let Ok(Some(item)) = timeout_at(deadline, self.messages.next_in_history()).await {
             deadline = Instant::now() + LOAD_TIMEOUT;
@@ -115,6 +133,7 @@ impl Feed {
             }
             tokio::task::coop::consume_budget().await;
         }
+        self.sequencer.restart(self.now_ms(), reads_all_topics(shared.mesh().rights()));
         // The second one makes the first the floor.
         self.checkpoint(shared);
         self.checkpoint(shared);
@@ -123,14 +142,14 @@ impl Feed {
     /// Runs until the node leaves the mesh, and then stops the listener.
     pub(super) async fn run(mut self, shared: Arc<Shared>) {
         let (mut relisting, mut checkpoint_at) = (Relisting::new(&shared), Instant::now());
-        // The time at which the whole of `WAIT_MAX` is available again.
-        let mut refilled_at = Instant::now();
         let mut rebases = shared.start_time.requests();
         let mut rights = shared.mesh().rights();
         loop {
             if Instant::now() >= checkpoint_at {
                 checkpoint_at = Instant::now() + self.checkpoint(&shared);
             }
+            let expiry = self.sequencer.deadline_ms().map(|ms| self.began + Duration::from_millis(ms));
+            let mut released = Vec::new();
             tokio::select! {
                 biased;
                 Ok(()) = rebases.changed() => {
@@ -141,19 +160,13 @@ impl Feed {
                 }
                 item = self.messages.next() => {
                     let Some(item) = item else { break };
-                    if let Some(session) = self.read_messages(&shared, item) {
-                        while refilled_at < Instant::now() + WAIT_MAX * (WAIT_DIVISOR - 1)
-                            && shared.with(|engine| engine.is_draining(session))
-                        {
-                            let began = Instant::now();
-                            sleep(CONGESTION_POLL).await;
-                            refilled_at = refilled_at.max(began) + began.elapsed() * WAIT_DIVISOR;
-                        }
-                    }
+                    released = self.read_messages(&shared, item);
                 }
-                Some(item) = self.values.next() => self.read_values(&shared, Some(item)),
-                () = sleep_until(checkpoint_at) => {}
+                () = self.values.advance(&shared) => {}
+                () = sleep_until(expiry.map_or(checkpoint_at, |expiry| expiry.min(checkpoint_at))) => {}
             }
+            self.sequencer.expire(self.now_ms(), &mut released);
+            self.route_paced(&shared, released).await;
             let before = std::mem::replace(&mut rights, shared.mesh().rights());
             let have_rights_changed = !std::ptr::eq(before, rights);
             if have_rights_changed && !reads_topics(before) && reads_topics(rights) {
@@ -162,10 +175,12 @@ impl Feed {
                 let Ok(messages) = subscribe(shared.mesh(), history).await else { break };
                 self.messages = messages;
             }
-            if relisting.is_due() || have_rights_changed {
-                let Ok(values) = subscribe(shared.mesh(), History::Latest).await else { break };
-                self.read_values(&shared, None);
-                self.values = values;
+            if have_rights_changed {
+                self.sequencer.restart(self.now_ms(), reads_all_topics(rights));
+            }
+            if (relisting.is_due() || have_rights_changed) && self.values.relist(shared.mesh()).await.is_err()
+            {
+                break;
             }
             tokio::task::coop::consume_budget().await;
         }
@@ -186,10 +201,15 @@ impl Feed {
             (!lacks_archive(mesh, &item)).then_some(())?;
             if !self.overlap.contains(&item) {
                 self.overlap.note(&item);
-                self.route(shared, vec![item]);
+                let released = self.accept(shared, vec![item]);
+                self.route(shared, released);
             }
             tokio::task::coop::consume_budget().await;
         }
+        // The checkpoints below must not wait for held messages.
+        let mut released = Vec::new();
+        self.sequencer.expire(u64::MAX, &mut released);
+        self.route(shared, released);
         self.messages = rebased;
         shared.with(Engine::on_rebase);
         self.checkpoint(shared);
@@ -198,15 +218,17 @@ impl Feed {
         Some(())
     }
 
-    /// Routes `first` and the items that are ready behind it. Returns a session to wait for.
-    fn read_messages(&mut self, shared: &Shared, first: Incoming) -> Option<SessionId> {
+    /// Reads `first` and the items that are ready behind it. Returns the messages to route.
+    fn read_messages(&mut self, shared: &Shared, first: Incoming) -> Vec<Message> {
         let ready = std::iter::from_fn(|| self.messages.try_next()).take(BATCH_MAX);
         let items = std::iter::once(first).chain(ready).filter(|item| !self.overlap.contains(item)).collect();
-        self.route(shared, items)
+        self.accept(shared, items)
     }
 
-    fn route(&mut self, shared: &Shared, items: Vec<Incoming>) -> Option<SessionId> {
-        let (mut messages, mut ids, mut losses) = (Vec::new(), Vec::new(), Vec::new());
+    /// Passes items to the sequencer, and returns the messages that it releases.
+    fn accept(&mut self, shared: &Shared, items: Vec<Incoming>) -> Vec<Message> {
+        let (mut released, mut ids, mut losses) = (Vec::new(), Vec::new(), Vec::new());
+        let now_ms = self.now_ms();
         for item in items {
             match item {
                 // The engine has routed the messages of its own clients, except for those of earlier runs.
@@ -216,65 +238,91 @@ impl Feed {
                         && super::is_from_listener(&message.headers) => {}
                 Incoming::Message(message) => {
                     ids.extend(message.id().map(str::to_owned));
-                    messages.extend(convert(&message));
+                    if let Some(arrival) = convert(&message) {
+                        self.sequencer.push(arrival, now_ms, &mut released);
+                    }
                 }
-                loss => losses.push(loss),
+                loss => {
+                    if let Incoming::Gap(gap) = &loss {
+                        let series = message::series(gap.from, gap.epoch, gap.channel.as_str());
+                        let last = Position { series, number: gap.last.get() };
+                        self.sequencer.skip(gap.from, last, now_ms, &mut released);
+                    }
+                    losses.push(loss);
+                }
             }
         }
-        self.read_values(shared, None);
-        if messages.is_empty() && losses.is_empty() {
-            return None;
+        self.values.apply(shared, None);
+        if !ids.is_empty() || !losses.is_empty() {
+            shared.with(|engine| {
+                losses.iter().for_each(|loss| report(engine, loss));
+                ids.iter().for_each(|id| engine.on_message_id(id));
+            });
         }
+        released
+    }
+
+    /// Routes messages in batches, and waits for congested sessions after each.
+    async fn route_paced(&mut self, shared: &Shared, messages: Vec<Message>) {
+        let mut messages = messages.into_iter();
+        while messages.len() > 0 {
+            let congested = self.route(shared, messages.by_ref().take(BATCH_MAX));
+            while let Some(session) = congested
+                && self.refilled_at < Instant::now() + WAIT_MAX * (WAIT_DIVISOR - 1)
+                && shared.with(|engine| engine.is_draining(session))
+            {
+                let began = Instant::now();
+                sleep(CONGESTION_POLL).await;
+                self.refilled_at = self.refilled_at.max(began) + began.elapsed() * WAIT_DIVISOR;
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+
+    /// Returns a session to wait for.
+    fn route(&self, shared: &Shared, messages: impl IntoIterator<Item = Message>) -> Option<SessionId> {
         shared.with(|engine| {
-            losses.iter().for_each(|loss| report(engine, loss));
-            ids.iter().for_each(|id| engine.on_message_id(id));
+            engine.gauges().order_timeouts = self.sequencer.timeouts();
             messages.into_iter().filter_map(|message| engine.on_message(message)).last()
         })
     }
 
-    /// Applies `first` and the values that are ready. Losses are left to the other subscription, which has them too.
-    fn read_values(&mut self, shared: &Shared, first: Option<Incoming>) {
-        let ready = std::iter::from_fn(|| self.values.try_next()).take(16 * BATCH_MAX);
-        let mut values = Vec::new();
-        for item in first.into_iter().chain(ready) {
-            match item {
-                Incoming::Message(message) if message.key == RETAINED_KEY => {
-                    values.extend(convert(&message).map(|value| (value, unix_ms(message.published))));
-                }
-                Incoming::Incomplete(report) => {
-                    tracing::warn!("retained MQTT messages may be missing: {report}");
-                }
-                _ => {}
-            }
-        }
-        values.retain(|(value, _)| value.retain);
-        if !values.is_empty() {
-            shared.with(|engine| {
-                values.into_iter().for_each(|(value, date_ms)| engine.on_retained(value, date_ms));
-            });
-        }
+    /// Takes a checkpoint if it can, and returns the time until the next one. A checkpoint must not cover a held
+    /// message, so while there are any, its cursor is an earlier one.
+    fn checkpoint(&mut self, shared: &Shared) -> Duration {
+        let Some(ticket) = self.sequencer.ticket() else {
+            self.early_cursor = None;
+            return save_checkpoint(shared, || self.messages.cursor());
+        };
+        let usable = self.early_cursor.take_if(|(_, ticket)| self.sequencer.has_released(*ticket));
+        self.early_cursor.get_or_insert_with(|| (self.messages.cursor(), ticket));
+        usable.map_or(CHECKPOINT_INTERVAL, |(cursor, _)| save_checkpoint(shared, || cursor))
     }
 
-    /// Takes a checkpoint, and returns the time until the next one.
-    fn checkpoint(&self, shared: &Shared) -> Duration {
-        let (mut size, mut since_ms) = (0, u64::MAX);
-        let cursor = || {
-            let cursor = self.messages.cursor().inspect(|cursor| since_ms = cursor.since_ms);
-            let cursor = cursor.map_or_default(|cursor| Bytes::from(cursor.to_bytes()));
-            size = cursor.len();
-            // Without its cursor, a checkpoint has only its time.
-            Some(cursor).filter(|cursor| cursor.len() + 64 <= shared.mesh().max_message()).unwrap_or_default()
-        };
-        shared.with(|engine| engine.checkpoint(cursor));
-        shared.start_time.lower_to(since_ms);
-        CHECKPOINT_INTERVAL * (size / CHECKPOINT_RATE).clamp(1, 16) as u32
+    fn now_ms(&self) -> u64 {
+        self.began.elapsed().as_millis().try_into().unwrap_or(u64::MAX)
     }
 }
 
-fn convert(message: &peerchannel::Message) -> Option<Message> {
-    let converted = Message::from_mesh(message);
-    if converted.is_none() {
+/// Returns the time until the next checkpoint.
+fn save_checkpoint(shared: &Shared, cursor: impl FnOnce() -> Option<Cursor>) -> Duration {
+    let (mut size, mut since_ms) = (0, u64::MAX);
+    let cursor = || {
+        let cursor = cursor().inspect(|cursor| since_ms = cursor.since_ms);
+        let cursor = cursor.map_or_default(|cursor| Bytes::from(cursor.to_bytes()));
+        size = cursor.len();
+        // Without its cursor, a checkpoint has only its time.
+        Some(cursor).filter(|cursor| cursor.len() + 64 <= shared.mesh().max_message()).unwrap_or_default()
+    };
+    shared.with(|engine| engine.checkpoint(cursor));
+    shared.start_time.lower_to(since_ms);
+    CHECKPOINT_INTERVAL * (size / CHECKPOINT_RATE).clamp(1, 16) as u32
+}
+
+fn convert(message: &peerchannel::Message) -> Option<Arrival> {
+    let Some(converted) = Message::from_mesh(message) else {
         tracing::debug!(channel = ?message.channel, "MQTT clients cannot get a channel with + or # in its name");
-    }
-    converted
+        return None;
+    };
+    Some(Arrival { from: message.from, message: converted, after: message::predecessor(&message.headers) })
 }

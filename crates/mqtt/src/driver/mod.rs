@@ -24,6 +24,7 @@ mod rebase;
 mod records;
 mod replay;
 mod shares;
+mod values;
 
 mod bridge;
 mod import;
@@ -57,7 +58,7 @@ use crate::stats;
 /// has no session.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a listener waits for the mesh's sessions, or for the next retained message. It loads the rest while it runs.
+/// How long a listener waits for the mesh's sessions, or for the next message of its history. It loads the rest while it runs.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Interval of the engine's timeouts.

@@ -115,11 +115,14 @@ impl Uplink for MeshUplink {
             let problem = "copies are required, but no archive keeps this channel".to_owned();
             return Err(Rejection::Refused(PubackReasonCode::ImplementationSpecificError, problem));
         }
-        let headers = if publication.has_more_headers(name) {
+        let mut headers = if publication.has_more_headers(name) {
             publication.headers(name).map_err(|error| refusal(&error.into()))?
         } else {
             self.plain_headers[qos as usize].clone()
         };
+        if let Some(after) = publication.after.filter(|after| !target.contains(after.id)) {
+            message::append_predecessor(&mut headers, after);
+        }
         let key = if publication.is_value() { RETAINED_KEY } else { &[] };
         let mut message = target.channel.message(packet.payload.clone()).key(key).headers(headers);
         if let Some(id) = &publication.retry_id {

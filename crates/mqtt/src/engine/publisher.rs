@@ -1,7 +1,8 @@
 //! The path of a message from a client into the mesh, and to this listener's subscribers.
 //!
 //! Local subscribers get the message directly and not from the mesh, which orders only each channel. They
-//! therefore see all topics of a client in the order in which it published.
+//! therefore see all topics of a client in the order in which it published. Other listeners restore that
+//! [`order`](crate::order).
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -13,8 +14,9 @@ use mqtt_proto::{Pid, QoS, QosPid, TopicFilter};
 use super::context::{Context, Incident, Ticket};
 use super::hub::SessionId;
 use super::retained::Retained;
-use super::sessions::Sessions;
+use super::sessions::{DueWill, Sessions};
 use crate::message::{Exchange, Message, MessageId, Position, Publication};
+use crate::order::LastMessages;
 use crate::record::{ClientKey, Key};
 use crate::topic::{TOPIC_MAX, covers};
 
@@ -100,6 +102,8 @@ pub(crate) struct MessageRules {
 /// What is known of a message apart from its packet.
 #[derive(Debug, Default)]
 pub(super) struct Sender {
+    /// The client whose earlier messages this one must not overtake.
+    pub(super) key: Option<ClientKey>,
     /// The client's id, if the client must not get the message back through No Local.
     pub(super) client: Option<Arc<str>>,
     /// The exchange of a QoS 2 message from a persistent session, and its id.
@@ -128,9 +132,10 @@ pub(super) struct Publisher<U> {
     rules: MessageRules,
     /// The order of the last message that has one.
     count: u64,
+    last_messages: LastMessages,
     retry_ids: HashSet<u64>,
     retry_order: VecDeque<u64>,
-    wills: VecDeque<Publish>,
+    wills: VecDeque<DueWill>,
     will_bytes: usize,
 }
 
@@ -143,6 +148,7 @@ impl<U: Uplink> Publisher<U> {
             retained,
             rules,
             count: wall_ms.saturating_mul(1000),
+            last_messages: LastMessages::new(),
             retry_ids,
             retry_order,
             wills,
@@ -155,7 +161,7 @@ impl<U: Uplink> Publisher<U> {
         cx: &mut Context,
         sessions: &mut Sessions,
         mut packet: Publish,
-        Sender { client, retry, recipient, is_import, is_lagging }: Sender,
+        Sender { key, client, retry, recipient, is_import, is_lagging }: Sender,
     ) -> Result<Published, Rejection> {
         self.check(&packet)?;
         let is_confirmed = is_import || packet.qos_pid.qos() > QoS::Level0;
@@ -171,6 +177,7 @@ impl<U: Uplink> Publisher<U> {
             packet: &packet,
             client,
             order,
+            after: key.and_then(|key| self.last_messages.get(key, cx.now.ms)),
             retry_id: retry_id.map(|id| format!("{id:016x}")),
             exchange,
             recipient,
@@ -186,6 +193,9 @@ impl<U: Uplink> Publisher<U> {
             result => result,
         }?;
         self.count += u64::from(is_ordered);
+        if let Some(key) = key {
+            self.last_messages.set(key, accepted.id, cx.now.ms);
+        }
         retry_id.into_iter().for_each(|id| self.note_retry_id(id));
         cx.stats.received += 1;
         cx.traffic.received.count_payload(&packet.payload);
@@ -225,29 +235,30 @@ impl<U: Uplink> Publisher<U> {
             if self.will_bytes > WILL_BYTES_MAX {
                 cx.report(
                     Incident::Lost(1),
-                    &will.topic_name,
+                    &will.packet.topic_name,
                     format_args!("too many wills wait for the mesh"),
                 );
             } else {
-                self.will_bytes += will.topic_name.len() + will.payload.len();
+                self.will_bytes += will.packet.topic_name.len() + will.packet.payload.len();
                 self.wills.push_back(will);
             }
         }
         while let Some(will) = self.wills.pop_front() {
-            match self.publish(cx, sessions, will.clone(), Sender::default()) {
+            let sender = Sender { key: will.client, ..Sender::default() };
+            match self.publish(cx, sessions, will.packet.clone(), sender) {
                 Ok(_) => {}
                 Err(
                     Rejection::Refused(_, problem) | Rejection::Full(problem) | Rejection::Oversized(problem),
                 ) => {
                     cx.report(
                         Incident::Lost(1),
-                        &will.topic_name,
+                        &will.packet.topic_name,
                         format_args!("a will was refused: {problem}"),
                     );
                 }
                 Err(_) => return self.wills.push_front(will),
             }
-            self.will_bytes -= will.topic_name.len() + will.payload.len();
+            self.will_bytes -= will.packet.topic_name.len() + will.packet.payload.len();
         }
     }
 

@@ -118,6 +118,7 @@ impl<U: Uplink> Request<'_, U> {
         }
         let topic = packet.topic_name.clone();
         let client = session.subscriptions.has_no_local().then(|| session.client_id.clone());
+        let key = Some(session.key);
         let is_lagging = session.outbound.progress().is_some_and(SessionPosition::is_lagging);
         let result = if !self.sessions.hub().allows(self.id, Access::Write, &topic) {
             Err(Rejection::Refused(PubackReasonCode::NotAuthorized, "the ACL denies writing".to_owned()))
@@ -128,7 +129,7 @@ impl<U: Uplink> Request<'_, U> {
                 self.cx,
                 self.sessions,
                 packet,
-                Sender { client, retry, is_lagging, ..Sender::default() },
+                Sender { key, client, retry, is_lagging, ..Sender::default() },
             )
         };
         let (code, problem) = match &result {

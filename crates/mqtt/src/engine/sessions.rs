@@ -51,6 +51,14 @@ pub(crate) struct Replay {
     sessions: Vec<SessionId>,
 }
 
+/// A will to publish.
+#[derive(Debug)]
+pub(super) struct DueWill {
+    pub(super) packet: Publish,
+    /// `None` if it was the client of another listener.
+    pub(super) client: Option<ClientKey>,
+}
+
 #[derive(Debug)]
 pub(super) struct Sessions {
     run: Run,
@@ -58,7 +66,7 @@ pub(super) struct Sessions {
     directory: Directory,
     checkpoints: Checkpoints,
     claims: VecDeque<Claim>,
-    due_wills: VecDeque<Publish>,
+    due_wills: VecDeque<DueWill>,
     /// Whether this listener has had a persistent session, and so must keep its floor in the mesh.
     has_floor: bool,
     has_seen_persistent: bool,
@@ -231,10 +239,11 @@ impl Sessions {
         }
     }
 
-    pub(super) fn take_will(&mut self, cx: &mut Context, id: SessionId) -> Option<Publish> {
+    pub(super) fn take_will(&mut self, cx: &mut Context, id: SessionId) -> Option<DueWill> {
         let will = self.hub[id].will.take()?;
-        cx.save(Key::Will(self.hub[id].key));
-        Some(will.packet)
+        let client = self.hub[id].key;
+        cx.save(Key::Will(client));
+        Some(DueWill { packet: will.packet, client: Some(client) })
     }
 
     fn end(&mut self, cx: &mut Context, id: SessionId) {
@@ -554,10 +563,11 @@ impl Sessions {
             Some((session.will.as_ref()?.packet.clone(), session.owner.generation))
         };
         let current = self.hub.sessions().filter_map(will_of).chain(self.directory.wills());
-        self.due_wills.extend(late_wills::select(wills, current, retained));
+        let packets = late_wills::select(wills, current, retained);
+        self.due_wills.extend(packets.into_iter().map(|packet| DueWill { packet, client: None }));
     }
 
-    pub(super) fn next_will(&mut self) -> Option<Publish> {
+    pub(super) fn next_will(&mut self) -> Option<DueWill> {
         self.due_wills.pop_front()
     }
 

@@ -4,12 +4,13 @@
 //! requires that:
 //! * the subscriber's persistent session is present whenever a listener accepts it;
 //! * it gets every acknowledged message at least once;
+//! * each listener delivers the messages of one connection in order across topics, unless it reports a loss or a timeout;
 //! * in the end, both listeners retain the same messages;
 //! * a session that was imported from Mosquitto, and is absent until the end, gets its queue and all that was added;
 //! * a bridge carries every acknowledged message to and from another broker at least once.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use peerchannel::{Limits, Mesh, SimulatedDisk, StoreOptions};
 use peerchannel_mqtt::{Broker, BrokerOptions, MosquittoConf};
 use peerchannel_simnet::{Conditions, Network};
 use rand::{RngExt, SeedableRng};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{READERS, Site, ms};
 use crate::lifecycle::mqtt_client::{Client, clean, persistent, text};
@@ -50,6 +51,8 @@ pub(super) struct Clients {
     /// For each session, the acknowledged messages that it must get, and those that it has.
     expected: RefCell<BTreeSet<(&'static str, String)>>,
     received: RefCell<BTreeSet<(&'static str, String)>>,
+    /// The first number of each of the publisher's connections.
+    connections: RefCell<Vec<u32>>,
     violations: RefCell<Vec<String>>,
 }
 
@@ -71,6 +74,7 @@ impl Clients {
             far,
             expected: RefCell::new(IMPORTED.map(|text| ("valve", text.to_owned())).into()),
             received: RefCell::default(),
+            connections: RefCell::default(),
             violations: RefCell::default(),
         }
     }
@@ -83,7 +87,48 @@ impl Clients {
                 sleep(ms(self.below(3000))).await;
             }
         };
-        tokio::join!(self.publish(site), self.publish_far(site), subscriber, self.crash_listeners(site));
+        let observers = async { tokio::join!(self.observe(0), self.observe(1)) };
+        let observers = timeout_at(site.end, observers);
+        let _ = tokio::join!(
+            self.publish(site),
+            self.publish_far(site),
+            subscriber,
+            observers,
+            self.crash_listeners(site)
+        );
+    }
+
+    /// Checks the order at one listener, in each of its runs.
+    async fn observe(&self, index: usize) {
+        loop {
+            let client =
+                self.listeners.borrow()[index].as_ref().map(|listener| Client::open(&listener.broker));
+            if let Some(client) = client {
+                self.check_order(index, client).await;
+            }
+            sleep(ms(500)).await;
+        }
+    }
+
+    async fn check_order(&self, index: usize, mut client: Client) {
+        client.send(clean("")).await;
+        client.packet().await;
+        client.subscribe("mqtt/#", mqtt_proto::v5::SubscriptionOptions::new(QoS::Level0)).await;
+        let earlier_connections = self.connections.borrow().len();
+        let mut delivered = BTreeMap::<usize, BTreeSet<u32>>::new();
+        while let Some(publish) = client.peek().await {
+            let Ok(number) = text(&publish).parse::<u32>() else { continue };
+            let connection = self.connections.borrow().partition_point(|first| *first <= number);
+            let numbers = delivered.entry(connection).or_default();
+            let is_overtaken = numbers.insert(number) && numbers.last() != Some(&number);
+            let stats = self.listeners.borrow()[index].as_ref().map(|listener| listener.broker.stats());
+            let is_unreported = stats.is_some_and(|stats| stats.order_timeouts + stats.lost == 0);
+            if connection > earlier_connections && is_overtaken && is_unreported {
+                self.violations
+                    .borrow_mut()
+                    .push(format!("MQTT message {number} is the last of {numbers:?}"));
+            }
+        }
     }
 
     async fn crash_listeners(&self, site: &Site) {
@@ -107,6 +152,7 @@ impl Clients {
             let mut client = self.open();
             client.send(clean("publisher")).await;
             client.packet().await;
+            self.connections.borrow_mut().push(number + 1);
             for _ in 0..self.below(8) {
                 number += 1;
                 // Each retained topic is written only a few times, so that no later write hides a disagreement.

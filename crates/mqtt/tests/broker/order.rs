@@ -1,0 +1,113 @@
+//! Tests of one client's order across topics, at another listener than its own.
+
+use std::time::Duration;
+
+use mqtt_proto::QoS::{self, Level0, Level1};
+use mqtt_proto::v5::{Connect, LastWill, UserProperty};
+use peerchannel_simnet::Conditions;
+use tokio::time::{Instant, sleep};
+
+use crate::client::{Client, clean, persistent};
+use crate::site::{Listener, Site, numbers, wait};
+
+async fn cluster(site: &mut Site) -> (Listener, Listener) {
+    let listeners = (site.stored().await, site.stored().await);
+    wait(5).await;
+    listeners
+}
+
+/// Publishes the numbers of a range in six topics, without waiting in between.
+async fn scan(client: &mut Client, range: std::ops::Range<usize>, qos: QoS) {
+    let count = range.len();
+    for number in range {
+        let publish = client.message(&format!("plant/{}", number * number % 11), number.to_string(), qos);
+        client.send(publish).await;
+    }
+    for _ in 0..if qos == Level0 { 0 } else { count } {
+        client.reply().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn order_across_topics_holds_at_another_listener_on_a_lossy_line() {
+    let mut site = Site::with_conditions(Conditions { loss: 0.05, ..Conditions::default() });
+    let (first, second) = cluster(&mut site).await;
+    let mut host = Client::subscriber(&second, clean("host"), "plant/#", Level1).await;
+    let mut node = Client::connect(&first, clean("node")).await;
+    for round in 0..20 {
+        scan(&mut node, 50 * round..50 * (round + 1), [Level0, Level1][round % 2]).await;
+        sleep(Duration::from_millis(250)).await;
+    }
+    assert_eq!(host.rest().await, numbers(0..1000));
+    assert_eq!(second.stats().order_timeouts, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn order_across_topics_holds_after_an_outage_and_in_a_replay() {
+    let mut site = Site::new();
+    let (first, second) = cluster(&mut site).await;
+    Client::subscriber(&second, persistent("absent"), "plant/#", Level1).await.disconnect().await;
+    let mut host = Client::subscriber(&second, clean("host"), "plant/#", Level1).await;
+    let mut node = Client::connect(&first, clean("node")).await;
+    scan(&mut node, 0..50, Level1).await;
+    wait(1).await;
+    site.isolate(&first);
+    wait(15).await;
+    for round in 1..120 {
+        scan(&mut node, 50 * round..50 * (round + 1), Level1).await;
+        sleep(Duration::from_millis(250)).await;
+    }
+    site.heal();
+    assert_eq!(host.texts(6000).await, numbers(0..6000));
+    let second = site.restart(second).await;
+    assert_eq!(Client::resume(&second, "absent").await.texts(6000).await, numbers(0..6000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn will_stands_between_the_messages_of_two_connections() {
+    let mut site = Site::new();
+    let (first, second) = cluster(&mut site).await;
+    let mut host = Client::subscriber(&second, clean("host"), "plant/#", Level0).await;
+    site.isolate(&first);
+    for round in 0..10 {
+        let will =
+            LastWill::new(Level0, "plant/death".try_into().unwrap(), (10 * round + 9).to_string().into());
+        let mut node = Client::connect(&first, Connect { last_will: Some(will), ..clean("node") }).await;
+        scan(&mut node, 10 * round..10 * round + 9, Level0).await;
+        drop(node);
+        sleep(Duration::from_millis(10)).await;
+    }
+    wait(20).await;
+    site.heal();
+    assert_eq!(host.texts(100).await, numbers(0..100));
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_listener_does_not_wait_for_messages_from_before_its_start() {
+    let mut site = Site::new();
+    let first = site.stored().await;
+    let mut node = Client::connect(&first, clean("node")).await;
+    node.publish("plant/birth", "before", Level1).await;
+    wait(5).await;
+    let second = site.stored().await;
+    let mut host = Client::subscriber(&second, clean("host"), "plant/#", Level0).await;
+    let began = Instant::now();
+    node.publish("plant/data", "after", Level0).await;
+    assert_eq!(host.texts(1).await, ["after"]);
+    assert!(began.elapsed() < Duration::from_millis(100), "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn order_is_invisible_to_clients_and_takes_no_room_from_their_properties() {
+    let mut site = Site::new();
+    let (first, second) = cluster(&mut site).await;
+    let mut host = Client::subscriber(&second, clean("host"), "plant/#", Level1).await;
+    let mut node = Client::connect(&first, clean("node")).await;
+    for (topic, size) in [("plant/a", 1), ("plant/b", 1), ("plant/c", 4060)] {
+        let properties = vec![UserProperty { name: "p".into(), value: "v".repeat(size).into() }];
+        let mut publish = node.message(topic, "", Level1);
+        publish.properties.user_properties = properties.clone();
+        assert_eq!(node.try_publish(publish).await, Some(0));
+        assert_eq!(host.receive().await.properties.user_properties, properties);
+    }
+}
