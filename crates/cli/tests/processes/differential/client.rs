@@ -127,6 +127,23 @@ impl Client {
         observations
     }
 
+    /// Publishes without waiting in between.
+    pub(super) fn pipeline(&mut self, messages: &[Message]) {
+        for message in messages {
+            self.publish(message);
+        }
+        self.finish_requests();
+    }
+
+    /// Returns the next `count` messages in the order of their arrival.
+    pub(super) fn next_messages(&mut self, count: usize) -> Vec<Observation> {
+        self.observations.clear();
+        while self.observations.len() < count {
+            self.handle_next();
+        }
+        std::mem::take(&mut self.observations)
+    }
+
     pub(super) fn forget_connection(&mut self) {
         self.stream = None;
     }

@@ -10,7 +10,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use self::client::{Client, Observation};
-use self::script::{ACL, CLIENTS, Step};
+use self::script::{ACL, Action, CLIENTS, Step};
 use crate::common::{ONLINE, Place, Proc, eventually, peerchannel, skip};
 
 /// It exceeds an expiry interval of 1 s on a broker that counts in whole seconds.
@@ -18,8 +18,7 @@ const EXPIRY_WAIT: Duration = Duration::from_millis(3100);
 
 #[test]
 fn clients_observe_the_same_as_with_mosquitto() {
-    let is_installed = |program: &&str| Command::new(program).arg("-h").output().is_ok();
-    let Some(mosquitto) = ["mosquitto", "/usr/sbin/mosquitto"].into_iter().find(is_installed) else {
+    let Some(mosquitto) = find_mosquitto() else {
         return skip("clients_observe_the_same_as_with_mosquitto", "mosquitto is not installed");
     };
     let seeds = std::env::var("PEERCHANNEL_SEEDS").map_or(0..2, |seeds| {
@@ -44,6 +43,42 @@ fn clients_observe_the_same_as_with_mosquitto() {
         }
         assert!(ours.iter().flatten().flatten().count() > steps.len(), "the clients observed too little");
     }
+}
+
+#[test]
+fn client_of_another_listener_observes_the_same_order_as_with_mosquitto() {
+    let Some(mosquitto) = find_mosquitto() else {
+        let name = "client_of_another_listener_observes_the_same_order_as_with_mosquitto";
+        return skip(name, "mosquitto is not installed");
+    };
+    let place = Place::open();
+    let (_mosquitto, theirs) = start(&place, Some(mosquitto));
+    let node = place.reserve_address();
+    let (_first, first) = start_listener(&place, "first", &["--resolver=none", "--listen", &node]);
+    let seed = format!("--resolver=static:{node}");
+    let args = [&seed, "--listen=127.0.0.1:0", "--mqtt-neighbor-timeout=10s"];
+    let (_second, second) = start_listener(&place, "second", &args);
+    assert_eq!(observe_scans(&theirs, &theirs), observe_scans(&first, &second), "Mosquitto is left");
+}
+
+fn find_mosquitto() -> Option<&'static str> {
+    let is_installed = |program: &&str| Command::new(program).arg("-h").output().is_ok();
+    ["mosquitto", "/usr/sbin/mosquitto"].into_iter().find(is_installed)
+}
+
+/// Returns what a subscriber at one address observes of a publisher at another.
+fn observe_scans(publish_at: &str, subscribe_at: &str) -> Vec<Observation> {
+    let (mut subscriber, mut publisher) = (Client::new(0), Client::new(1));
+    let connect = Action::Connect { is_clean: true, is_persistent: false, will: None };
+    subscriber.act(subscribe_at, &connect);
+    subscriber.act(subscribe_at, &Action::Subscribe { filter: "t/#", options: 1 });
+    publisher.act(publish_at, &connect);
+    let mut observed = Vec::new();
+    for scan in script::scans(0) {
+        publisher.pipeline(&scan);
+        observed.extend(subscriber.next_messages(scan.len()));
+    }
+    observed
 }
 
 /// Runs the steps against Mosquitto or a listener, and returns what each client has observed at each.
@@ -76,16 +111,10 @@ fn observe(mosquitto: Option<&str>, steps: &[Step]) -> Vec<[Vec<Observation>; CL
 
 /// Starts a broker that saves its state in `place`, and returns it with its address.
 fn start(place: &Place, mosquitto: Option<&str>) -> (Proc, String) {
-    let acl = place.secret("acl", ACL);
     let Some(program) = mosquitto else {
-        let mut command =
-            peerchannel(["mqtt", "m", "--open", "--json", "--resolver=none", "--listen=127.0.0.1:0"]);
-        command.arg("--mqtt-listen=127.0.0.1:0").arg("--mqtt-acl-file").arg(acl);
-        command.arg("--store").arg(place.path("store"));
-        let listener = Proc::start("mqtt", command);
-        let address = format!("127.0.0.1:{}", crate::mqtt::ports(&listener)[0]);
-        return (listener, address);
+        return start_listener(place, "store", &["--resolver=none", "--listen=127.0.0.1:0"]);
     };
+    let acl = place.secret("acl", ACL);
     // The reservation itself holds the TCP port at 127.0.0.1.
     let address = place.reserve_address().replace("127.0.0.1", "127.0.0.2");
     let (host, port) = address.split_once(':').unwrap();
@@ -100,4 +129,13 @@ fn start(place: &Place, mosquitto: Option<&str>) -> (Proc, String) {
     let broker = Proc::start("mosquitto", command);
     eventually("Mosquitto listens", ONLINE, || std::net::TcpStream::connect(&address).is_ok());
     (broker, address)
+}
+
+fn start_listener(place: &Place, store: &str, args: &[&str]) -> (Proc, String) {
+    let mut command = peerchannel(["mqtt", "m", "--open", "--json", "--mqtt-listen=127.0.0.1:0"]);
+    command.args(args).arg("--store").arg(place.path(store));
+    command.arg("--mqtt-acl-file").arg(place.secret(&format!("{store}.acl"), ACL));
+    let listener = Proc::start("mqtt", command);
+    let address = format!("127.0.0.1:{}", crate::mqtt::ports(&listener)[0]);
+    (listener, address)
 }

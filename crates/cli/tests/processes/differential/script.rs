@@ -42,6 +42,8 @@ const STEPS: usize = 150;
 /// A burst exceeds a listener's Receive Maximum.
 const BURST: usize = 300;
 
+const SCAN: usize = 100;
+
 #[derive(Debug)]
 pub(super) enum Step {
     Act(usize, Action),
@@ -127,6 +129,19 @@ pub(super) fn generate(seed: u64) -> Vec<Step> {
         steps.push(Step::Act(client, action));
     }
     steps
+}
+
+/// Returns bursts of messages in random topics, each with one QoS. Mosquitto passes QoS 2 on only at its PUBREL.
+pub(super) fn scans(seed: u64) -> Vec<Vec<Message>> {
+    let mut rng = ChaCha8Rng::seed_from_u64(seed);
+    let mut message = |qos, number: usize| Message {
+        topic: (*TOPICS.choose(&mut rng).unwrap()).to_owned(),
+        payload: number.to_string(),
+        qos,
+        retain: rng.random_ratio(1, 3),
+        expiry_s: None,
+    };
+    [0, 1, 0, 1].into_iter().map(|qos| (0..SCAN).map(|number| message(qos, number)).collect()).collect()
 }
 
 fn connect(rng: &mut ChaCha8Rng, client: usize, number: usize) -> Action {
