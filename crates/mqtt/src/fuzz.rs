@@ -74,7 +74,7 @@ impl Uplink for Outbox {
         let series = hash(&[&self.run.to_be_bytes(), publication.packet.topic_name.as_bytes()]);
         let id = Position { series, number: self.count };
         self.messages.push((publication.packet.clone(), id));
-        Ok(Accepted { id, is_pending: true })
+        Ok(Accepted { id, epoch: 0, is_pending: true })
     }
 
     fn write(&mut self, key: Option<Key>, value: Bytes) -> Result<(), Rejection> {
@@ -177,7 +177,7 @@ impl World {
                     });
                 }
             }
-            11 => engine.checkpoint(Bytes::new),
+            11 => engine.checkpoint(0, Bytes::new),
             12 if let Some(replay) = engine.begin_replay() => {
                 self.messages.iter().for_each(|logged| engine.on_replayed(&replay, message(logged)));
                 engine.end_replay(&replay, argument & 2 == 0);

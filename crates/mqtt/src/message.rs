@@ -168,8 +168,9 @@ pub(crate) fn append_predecessor(headers: &mut Headers, after: Predecessor) {
     let _ = headers.append(ORDER, after.to_string());
 }
 
-pub(crate) fn predecessor(headers: &Headers) -> Option<Predecessor> {
-    headers.iter().filter(|(name, _)| *name == ORDER).find_map(|(_, value)| Predecessor::parse(value))
+pub(crate) fn predecessor(message: &peerchannel::Message) -> Option<Predecessor> {
+    let mut values = message.headers.iter().filter(|(name, _)| *name == ORDER);
+    values.find_map(|(_, value)| Predecessor::parse(value)).filter(|after| after.epoch == message.epoch.get())
 }
 
 /// A message as subscribers get it. They share one copy.

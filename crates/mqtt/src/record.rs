@@ -35,11 +35,6 @@ impl ClientKey {
         let hash = blake3::hash(client_id.as_bytes());
         Self(std::array::from_fn(|index| hash.as_bytes()[index]))
     }
-
-    /// Returns the client's index in a hash table of `len` entries, at most 65,536.
-    pub(crate) fn slot(self, len: usize) -> usize {
-        usize::from(u16::from_be_bytes([self.0[0], self.0[1]])) % len
-    }
 }
 
 /// The key of a record. A listener writes records in the order of their keys, so that none precedes what it

@@ -48,14 +48,20 @@ pub(super) struct Feed {
     values: Values,
     overlap: Overlap,
     sequencer: Sequencer,
-    /// A cursor that covers messages which the sequencer held, with their ticket.
-    early_cursor: Option<(Option<Cursor>, u64)>,
+    early_cursor: Option<EarlyCursor>,
     /// The origin of the sequencer's time.
     began: Instant,
     /// The time at which the whole of `WAIT_MAX` is available again.
     refilled_at: Instant,
     /// The node's epoch when the listener started.
     epoch: Epoch,
+}
+
+/// A cursor that becomes a checkpoint once the sequencer has released the messages that it covers.
+struct EarlyCursor {
+    cursor: Option<Cursor>,
+    ticket: u64,
+    taken_ms: u64,
 }
 
 /// Subscribes to the channels of all topics.
@@ -103,7 +109,6 @@ impl Feed {
         let mesh = shared.mesh();
         let floor = is_archived(mesh).then(|| shared.with(Engine::inherit_floor)).flatten();
         let cursor = floor.and_then(|floor| Cursor::from_bytes(&floor.cursor).ok());
-        // In this order, a value is retained by the time that its message is routed.
         let values = Values::open(mesh).await?;
         let messages = match subscribe(mesh, cursor.map_or(History::Last(0), History::From)).await {
             Ok(messages) => messages,
@@ -128,12 +133,17 @@ impl Feed {
         // Each session gets these messages, and reports their losses, in its own replay.
         while let Ok(Some(item)) = timeout_at(deadline, self.messages.next_in_history()).await {
             deadline = Instant::now() + LOAD_TIMEOUT;
-            if let Some(id) = item.message().as_ref().and_then(peerchannel::Message::id) {
-                shared.with(|engine| engine.on_message_id(id));
+            if let Incoming::Message(message) = item {
+                let series = message::series(message.from, message.epoch, message.channel.as_str());
+                let position = Position { series, number: message.sequence.get() };
+                self.sequencer.skip(message.from, position, self.now_ms(), &mut Vec::new());
+                if let Some(id) = message.id() {
+                    shared.with(|engine| engine.on_message_id(id));
+                }
             }
             tokio::task::coop::consume_budget().await;
         }
-        self.sequencer.restart(self.now_ms(), reads_all_topics(shared.mesh().rights()));
+        self.sequencer.begin(self.now_ms(), reads_all_topics(shared.mesh().rights()));
         // The second one makes the first the floor.
         self.checkpoint(shared);
         self.checkpoint(shared);
@@ -157,6 +167,8 @@ impl Feed {
                     if let Some(older) = older.filter(|older| older.since_ms < shared.start_time.since_ms()) {
                         let _ = timeout(REBASE_TIMEOUT, self.rebase(&shared, older)).await;
                     }
+                    // Read first, so that this pause does not count as a publisher's silence.
+                    continue;
                 }
                 item = self.messages.next() => {
                     let Some(item) = item else { break };
@@ -176,10 +188,15 @@ impl Feed {
                 self.messages = messages;
             }
             if have_rights_changed {
-                self.sequencer.restart(self.now_ms(), reads_all_topics(rights));
+                let Ok(values) = Values::open(shared.mesh()).await else { break };
+                self.values.apply(&shared);
+                self.values = values;
+                let mut released = Vec::new();
+                self.sequencer.reset(&mut released);
+                self.sequencer.begin(self.now_ms(), reads_all_topics(rights));
+                self.route_paced(&shared, released).await;
             }
-            if (relisting.is_due() || have_rights_changed) && self.values.relist(shared.mesh()).await.is_err()
-            {
+            if relisting.is_due() && self.values.relist(shared.mesh()).await.is_err() {
                 break;
             }
             tokio::task::coop::consume_budget().await;
@@ -238,6 +255,7 @@ impl Feed {
                         && super::is_from_listener(&message.headers) => {}
                 Incoming::Message(message) => {
                     ids.extend(message.id().map(str::to_owned));
+                    self.values.merge(&message);
                     if let Some(arrival) = convert(&message) {
                         self.sequencer.push(arrival, now_ms, &mut released);
                     }
@@ -252,7 +270,7 @@ impl Feed {
                 }
             }
         }
-        self.values.apply(shared, None);
+        self.values.apply(shared);
         if !ids.is_empty() || !losses.is_empty() {
             shared.with(|engine| {
                 losses.iter().for_each(|loss| report(engine, loss));
@@ -292,11 +310,20 @@ impl Feed {
     fn checkpoint(&mut self, shared: &Shared) -> Duration {
         let Some(ticket) = self.sequencer.ticket() else {
             self.early_cursor = None;
-            return save_checkpoint(shared, || self.messages.cursor());
+            return save_checkpoint(shared, 0, || self.messages.cursor());
         };
-        let usable = self.early_cursor.take_if(|(_, ticket)| self.sequencer.has_released(*ticket));
-        self.early_cursor.get_or_insert_with(|| (self.messages.cursor(), ticket));
-        usable.map_or(CHECKPOINT_INTERVAL, |(cursor, _)| save_checkpoint(shared, || cursor))
+        let now_ms = self.now_ms();
+        let usable = self.early_cursor.take_if(|early| self.sequencer.has_released(early.ticket));
+        self.early_cursor.get_or_insert_with(|| EarlyCursor {
+            cursor: self.messages.cursor(),
+            ticket,
+            taken_ms: now_ms,
+        });
+        let Some(early) = usable else {
+            shared.with(Engine::advance_sessions);
+            return CHECKPOINT_INTERVAL;
+        };
+        save_checkpoint(shared, now_ms - early.taken_ms, || early.cursor)
     }
 
     fn now_ms(&self) -> u64 {
@@ -305,7 +332,7 @@ impl Feed {
 }
 
 /// Returns the time until the next checkpoint.
-fn save_checkpoint(shared: &Shared, cursor: impl FnOnce() -> Option<Cursor>) -> Duration {
+fn save_checkpoint(shared: &Shared, age_ms: u64, cursor: impl FnOnce() -> Option<Cursor>) -> Duration {
     let (mut size, mut since_ms) = (0, u64::MAX);
     let cursor = || {
         let cursor = cursor().inspect(|cursor| since_ms = cursor.since_ms);
@@ -314,7 +341,7 @@ fn save_checkpoint(shared: &Shared, cursor: impl FnOnce() -> Option<Cursor>) -> 
         // Without its cursor, a checkpoint has only its time.
         Some(cursor).filter(|cursor| cursor.len() + 64 <= shared.mesh().max_message()).unwrap_or_default()
     };
-    shared.with(|engine| engine.checkpoint(cursor));
+    shared.with(|engine| engine.checkpoint(age_ms, cursor));
     shared.start_time.lower_to(since_ms);
     CHECKPOINT_INTERVAL * (size / CHECKPOINT_RATE).clamp(1, 16) as u32
 }
@@ -324,5 +351,5 @@ fn convert(message: &peerchannel::Message) -> Option<Arrival> {
         tracing::debug!(channel = ?message.channel, "MQTT clients cannot get a channel with + or # in its name");
         return None;
     };
-    Some(Arrival { from: message.from, message: converted, after: message::predecessor(&message.headers) })
+    Some(Arrival { from: message.from, message: converted, after: message::predecessor(message) })
 }

@@ -130,6 +130,7 @@ impl Uplink for MeshUplink {
         }
         let published = message.now().map_err(|error| refusal(&error))?.ok_or(Rejection::Busy)?;
 
+        let epoch = published.epoch.get();
         let series = target.note_published(&self.mesh, published.epoch, name);
         let id = Position { series, number: published.sequence.get() };
         let is_pending = publication.is_confirmed && (self.needs_archive || self.mesh.is_online());
@@ -142,7 +143,7 @@ impl Uplink for MeshUplink {
             }
             self.receipts.push(receipt);
         }
-        Ok(Accepted { id, is_pending })
+        Ok(Accepted { id, epoch, is_pending })
     }
 
     fn write(&mut self, key: Option<Key>, value: Bytes) -> Result<(), Rejection> {

@@ -1,37 +1,54 @@
-//! The subscription that keeps the engine's retained messages current.
+//! The subscriptions that keep the engine's retained messages current.
+//!
+//! Values arrive through the feed, a subscription to latest values, and listings, each at its own pace. That one
+//! subscription judges them all, so that the engine gets each at most once, and none that is superseded.
 
 use std::future::pending;
+use std::time::Duration;
 
-use peerchannel::error::HistoryError;
+use peerchannel::channel::IncompleteReason;
+use peerchannel::error::{HistoryError, Left};
 use peerchannel::{History, Incoming, Mesh, Subscription};
 use tokio::time::timeout;
 
-use super::LOAD_TIMEOUT;
 use super::feed::{self, BATCH_MAX};
 use super::shared::Shared;
 use crate::message::{Message, RETAINED_KEY, unix_ms};
 
-/// The channels of all topics without superseded values. Losses are left to the feed, which has them too.
+/// How long a starting listener waits for the next value. The first one of a long listing can take minutes on a slow line.
+const SILENCE_MAX: Duration = Duration::from_mins(5);
+
+/// How long other members get to begin their answers once an archive has answered. That is usually this listener's own,
+/// which may be empty, and whose copying fills the line.
+const GRACE: Duration = Duration::from_secs(15);
+
+/// Losses are left to the feed, which has them too.
 pub(super) struct Values {
-    current: Subscription,
-    /// The next subscription, while it lists the values. It yields new ones only after that.
+    latest: Subscription,
+    /// A further subscription, which ends with its history.
     listing: Option<Subscription>,
+    /// The values for the engine, with their dates in ms since 1970.
+    changes: Vec<(Message, u64)>,
 }
 
 impl Values {
     pub(super) async fn open(mesh: &Mesh) -> Result<Self, HistoryError> {
-        Ok(Self { current: feed::subscribe(mesh, History::Latest).await?, listing: None })
+        let latest =
+            feed::topics(mesh).ok_or(Left)?.selective_history(History::Latest, Some(GRACE), |_| true).await?;
+        Ok(Self { latest, listing: None, changes: Vec::new() })
     }
 
-    /// Reads the existing values, however long that takes, because a client cannot ask again for those that it has
-    /// missed. The history ends if its sources fail. Cancel safe.
+    /// Reads the existing values, because a client cannot ask again for those that it has missed. Cancel safe.
     pub(super) async fn load(&mut self, shared: &Shared) {
-        loop {
-            match timeout(LOAD_TIMEOUT, self.current.next_in_history()).await {
-                Ok(Some(item)) => self.apply(shared, Some(item)),
-                Ok(None) => return,
-                Err(_) => tracing::info!("the MQTT listener is still reading the retained messages"),
+        while let Ok(Some(item)) = timeout(SILENCE_MAX, self.latest.next_in_history()).await {
+            // The history would not end before the key of a sealed channel arrives, which may be never.
+            let lacks_key = matches!(&item, Incoming::Incomplete(report) if report.reason == IncompleteReason::KeyMissing);
+            self.note_latest(item);
+            self.flush(shared);
+            if lacks_key {
+                return;
             }
+            tokio::task::coop::consume_budget().await;
         }
     }
 
@@ -47,41 +64,68 @@ impl Values {
             let Some(listing) = &mut self.listing else { pending().await };
             listing.next_in_history().await
         };
-        let item = tokio::select! {
+        tokio::select! {
             biased;
-            Some(item) = self.current.next() => Some(item),
-            item = listed => item,
-        };
-        if item.is_none()
-            && let Some(listing) = self.listing.take()
-        {
-            self.apply(shared, None);
-            self.current = listing;
+            Some(item) = self.latest.next() => self.note_latest(item),
+            item = listed => match item {
+                Some(item) => self.note_listed(item),
+                None => self.listing = None,
+            },
         }
-        self.apply(shared, item);
+        self.apply(shared);
     }
 
-    /// Applies `first` and the values that are ready.
-    pub(super) fn apply(&mut self, shared: &Shared, first: Option<Incoming>) {
-        let current = std::iter::from_fn(|| self.current.try_next()).take(16 * BATCH_MAX);
-        let listed = std::iter::from_fn(|| self.listing.as_mut()?.try_next()).take(16 * BATCH_MAX);
-        let mut values = Vec::new();
-        for item in first.into_iter().chain(current).chain(listed) {
-            match item {
-                Incoming::Message(message) if message.key == RETAINED_KEY => {
-                    let value = Message::from_mesh(&message).filter(|value| value.retain);
-                    values.extend(value.map(|value| (value, unix_ms(message.published))));
-                }
-                Incoming::Incomplete(report) => {
-                    tracing::warn!("retained MQTT messages may be missing: {report}");
-                }
-                _ => {}
+    /// Takes a message of another subscription, if it is the newest value of its topic.
+    pub(super) fn merge(&mut self, message: &peerchannel::Message) {
+        if message.key == RETAINED_KEY && self.latest.merge_value(message) {
+            self.note(message);
+        }
+    }
+
+    /// Applies the merged values, and those that are ready.
+    pub(super) fn apply(&mut self, shared: &Shared) {
+        for _ in 0..16 * BATCH_MAX {
+            if let Some(item) = self.latest.try_next() {
+                self.note_latest(item);
+            } else if let Some(item) = self.listing.as_mut().and_then(Subscription::try_next) {
+                self.note_listed(item);
+            } else {
+                break;
             }
         }
-        if !values.is_empty() {
+        self.flush(shared);
+    }
+
+    fn note_latest(&mut self, item: Incoming) {
+        if let Some(message) = message_of(item).filter(|message| message.key == RETAINED_KEY) {
+            self.note(&message);
+        }
+    }
+
+    fn note_listed(&mut self, item: Incoming) {
+        if let Some(message) = message_of(item) {
+            self.merge(&message);
+        }
+    }
+
+    fn note(&mut self, message: &peerchannel::Message) {
+        let value = Message::from_mesh(message).filter(|value| value.retain);
+        self.changes.extend(value.map(|value| (value, unix_ms(message.published))));
+    }
+
+    fn flush(&mut self, shared: &Shared) {
+        let changes = std::mem::take(&mut self.changes);
+        if !changes.is_empty() {
             shared.with(|engine| {
-                values.into_iter().for_each(|(value, date_ms)| engine.on_retained(value, date_ms));
+                changes.into_iter().for_each(|(value, date_ms)| engine.on_retained(value, date_ms))
             });
         }
     }
+}
+
+fn message_of(item: Incoming) -> Option<peerchannel::Message> {
+    if let Incoming::Incomplete(report) = &item {
+        tracing::warn!("retained MQTT messages may be missing: {report}");
+    }
+    item.message()
 }

@@ -477,9 +477,14 @@ impl<U: Uplink> Engine<U> {
         self.sessions.hub_mut().assign(&mut self.cx, filter, job, &Arc::new(message));
     }
 
-    /// Advances the sessions' positions. `cursor` must cover no message that has yet to be routed.
-    pub(crate) fn checkpoint(&mut self, cursor: impl FnOnce() -> Bytes) {
-        self.sessions.checkpoint(&mut self.cx, cursor);
+    /// Advances the sessions' positions. `cursor` is `age_ms` old, and must cover no message that has yet to be routed.
+    pub(crate) fn checkpoint(&mut self, age_ms: u64, cursor: impl FnOnce() -> Bytes) {
+        self.sessions.checkpoint(&mut self.cx, age_ms, cursor);
+    }
+
+    /// Advances the sessions' positions without a new checkpoint.
+    pub(crate) fn advance_sessions(&mut self) {
+        self.sessions.advance(&mut self.cx);
     }
 
     /// Makes the next checkpoints take a cursor, because the listener has replaced its subscription.

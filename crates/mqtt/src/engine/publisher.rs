@@ -73,6 +73,7 @@ pub(crate) enum Placement {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Accepted {
     pub(crate) id: Position,
+    pub(crate) epoch: u64,
     /// Whether the message is part of the open batch, and may not be acknowledged before that is confirmed.
     pub(crate) is_pending: bool,
 }
@@ -148,7 +149,7 @@ impl<U: Uplink> Publisher<U> {
             retained,
             rules,
             count: wall_ms.saturating_mul(1000),
-            last_messages: LastMessages::new(),
+            last_messages: LastMessages::default(),
             retry_ids,
             retry_order,
             wills,
@@ -193,8 +194,12 @@ impl<U: Uplink> Publisher<U> {
             result => result,
         }?;
         self.count += u64::from(is_ordered);
-        if let Some(key) = key {
-            self.last_messages.set(key, accepted.id, cx.now.ms);
+        // Members drop a message without a report if they have it from the client's former listener.
+        let may_be_dropped = packet.dup && retry_id.is_some();
+        if let Some(key) = key
+            && !may_be_dropped
+        {
+            self.last_messages.set(key, accepted.id, accepted.epoch, cx.now.ms);
         }
         retry_id.into_iter().for_each(|id| self.note_retry_id(id));
         cx.stats.received += 1;

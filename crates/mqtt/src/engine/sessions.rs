@@ -462,15 +462,22 @@ impl Sessions {
         self.checkpoints_due = SETTLING_CHECKPOINTS;
     }
 
-    /// Advances all sessions. If messages have been routed, first takes a checkpoint from `cursor`.
-    pub(super) fn checkpoint(&mut self, cx: &mut Context, cursor: impl FnOnce() -> Bytes) {
+    /// Advances all sessions. If messages have been routed, first takes a checkpoint from `cursor`, which is `age_ms` old.
+    pub(super) fn checkpoint(&mut self, cx: &mut Context, age_ms: u64, cursor: impl FnOnce() -> Bytes) {
         if self.checkpoints_due > 0 {
             self.checkpoints_due -= 1;
-            self.checkpoints.push(CheckpointRecord { cursor: cursor(), wall_ms: cx.now.wall_ms }, cx.now.ms);
+            let record =
+                CheckpointRecord { cursor: cursor(), wall_ms: cx.now.wall_ms.saturating_sub(age_ms) };
+            self.checkpoints.push(record, cx.now.ms.saturating_sub(age_ms));
             if self.has_floor {
                 cx.save(Key::Floor(self.run));
             }
         }
+        self.advance(cx);
+    }
+
+    /// Saves what the sessions have acknowledged.
+    pub(super) fn advance(&mut self, cx: &mut Context) {
         for id in self.hub.select(Session::is_persistent) {
             self.hub[id].retries.expire(cx.now.ms);
             if self.hub[id].outbound.advance(cx, &mut self.checkpoints) {

@@ -4,11 +4,12 @@
 //! * Each message is released once, and those of one stream in the order of their arrival.
 //! * Only the first held message of a stream waits for its predecessor. The others wait for that message.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use peerchannel::NodeId;
 
 use super::Predecessor;
+use super::recent::Recent;
 use crate::message::{Message, Position};
 
 /// How long a publisher's messages are held after the last one has arrived. It may have failed, and its clients'
@@ -20,9 +21,6 @@ const HOLD_MAX_MS: u64 = 30_000;
 
 /// Maximum memory of the held messages in bytes.
 const BYTES_MAX: usize = 32 << 20;
-
-/// Number of streams after which those that have been idle for longest are forgotten.
-const GENERATION_MAX: usize = 32_768;
 
 /// A message from the mesh.
 #[derive(Debug)]
@@ -43,10 +41,17 @@ pub(crate) struct Sequencer {
 }
 
 impl Sequencer {
-    /// Starts over for a subscription that yields what is published from now on. Unless it `reads_all` channels, a
-    /// stream of which it has yielded nothing may be one that it cannot read.
-    pub(crate) fn restart(&mut self, now_ms: u64, reads_all: bool) {
-        self.seen = Seen { since_ms: now_ms, recent_since_ms: now_ms, reads_all, ..Seen::default() };
+    /// Expects the messages that are published from now on. Unless the subscription `reads_all` channels, a stream of
+    /// which it has yielded nothing may be one that it cannot read.
+    pub(crate) const fn begin(&mut self, now_ms: u64, reads_all: bool) {
+        self.seen.began_ms = now_ms;
+        self.seen.reads_all = reads_all;
+    }
+
+    /// Releases all messages and forgets all streams, because the subscription may no longer read some.
+    pub(crate) fn reset(&mut self, released: &mut Vec<Message>) {
+        self.expire(u64::MAX, released);
+        self.seen = Seen::default();
     }
 
     /// Takes a message, and appends to `released` those that may be routed now.
@@ -62,8 +67,10 @@ impl Sequencer {
         let backlog = self.backlogs.entry(from).or_default();
         backlog.insert(id, Held { message, after, ticket: self.count }, now_ms);
         self.release(from, id.series, released);
-        if self.backlogs.values().map(|backlog| backlog.bytes).sum::<usize>() > BYTES_MAX {
-            self.give_up(from, released);
+        if self.backlogs.values().map(|backlog| backlog.bytes).sum::<usize>() > BYTES_MAX
+            && let Some((largest, _)) = self.backlogs.iter().max_by_key(|(_, backlog)| backlog.bytes)
+        {
+            self.give_up(*largest, released);
         }
     }
 
@@ -121,36 +128,29 @@ impl Sequencer {
 /// The last message of each recent stream that has arrived, or has been reported lost.
 #[derive(Debug, Default)]
 struct Seen {
-    recent: HashMap<u64, u64>,
-    older: HashMap<u64, u64>,
-    /// The times since which every stream that had a message is in one of the maps, and in `recent`.
-    since_ms: u64,
-    recent_since_ms: u64,
+    numbers: Recent<u64, u64>,
+    began_ms: u64,
     reads_all: bool,
 }
 
 impl Seen {
     fn note(&mut self, id: Position, now_ms: u64) {
-        let last = self.last(id.series).max(id.number);
-        if self.recent.len() >= GENERATION_MAX {
-            self.older = std::mem::take(&mut self.recent);
-            self.since_ms = std::mem::replace(&mut self.recent_since_ms, now_ms);
-        }
-        self.recent.insert(id.series, last);
+        self.numbers.set(id.series, self.last(id.series).max(id.number), now_ms);
     }
 
     /// Returns 0 for an unknown stream.
     fn last(&self, series: u64) -> u64 {
-        self.recent.get(&series).or_else(|| self.older.get(&series)).copied().unwrap_or(0)
+        self.numbers.get(&series).unwrap_or(0)
     }
 
     fn has(&self, id: Position) -> bool {
         id.number <= self.last(id.series)
     }
 
-    /// Returns whether a predecessor has arrived or will. One from before `since_ms` may never.
+    /// Returns whether a predecessor has arrived or will. One from before the beginning may never, and an old one
+    /// may have been forgotten.
     fn expects(&self, after: Predecessor, now_ms: u64) -> bool {
-        let is_recent = after.age_ms < now_ms.saturating_sub(self.since_ms);
+        let is_recent = after.age_ms < now_ms.saturating_sub(self.began_ms.max(self.numbers.since_ms()));
         self.last(after.id.series) > 0 || (self.reads_all && is_recent)
     }
 }
@@ -241,6 +241,7 @@ mod tests {
     use proptest::test_runner::RngSeed;
 
     use super::*;
+    use crate::order::recent::GENERATION_MAX;
 
     const FROM: NodeId = NodeId::from_bytes([1; 32]);
     const NOW_MS: u64 = 100_000;
@@ -255,12 +256,16 @@ mod tests {
     fn arrival(id: Id, after: Option<Id>) -> Arrival {
         let packet = Publish::new(QosPid::Level0, "t".try_into().unwrap(), "".into());
         let message = Message { id: Some(position(id)), ..Message::new(packet, 0) };
-        Arrival { from: FROM, message, after: after.map(|id| Predecessor { id: position(id), age_ms: 10 }) }
+        Arrival {
+            from: FROM,
+            message,
+            after: after.map(|id| Predecessor { id: position(id), epoch: 1, age_ms: 10 }),
+        }
     }
 
     fn sequencer() -> Sequencer {
         let mut sequencer = Sequencer::default();
-        sequencer.restart(0, true);
+        sequencer.begin(0, true);
         sequencer
     }
 
@@ -297,7 +302,7 @@ mod tests {
     fn predecessor_that_the_subscription_may_never_yield_is_not_awaited() {
         for (started_ms, reads_all) in [(NOW_MS - 10, true), (0, false)] {
             let mut sequencer = Sequencer::default();
-            sequencer.restart(started_ms, reads_all);
+            sequencer.begin(started_ms, reads_all);
             assert_eq!(push(&mut sequencer, arrival((2, 1), Some((1, 1))), NOW_MS), [(2, 1)]);
             assert_eq!(push(&mut sequencer, arrival((3, 1), Some((2, 2))), NOW_MS), []);
         }
@@ -327,6 +332,16 @@ mod tests {
         let mut large = arrival((2, 3), None);
         large.message.payload = vec![0; BYTES_MAX].into();
         assert_eq!(push(&mut sequencer, large, NOW_MS + HOLD_MAX_MS - 1), [(2, 1), (2, 2), (2, 3)]);
+    }
+
+    #[test]
+    fn memory_limit_releases_the_publisher_that_holds_most() {
+        let mut sequencer = sequencer();
+        let mut large = arrival((2, 1), Some((1, 1)));
+        large.message.payload = vec![0; BYTES_MAX - large.message.size()].into();
+        assert_eq!(push(&mut sequencer, large, NOW_MS), []);
+        let other = Arrival { from: NodeId::from_bytes([2; 32]), ..arrival((4, 1), Some((3, 1))) };
+        assert_eq!(push(&mut sequencer, other, NOW_MS), [(2, 1)]);
     }
 
     #[test]

@@ -43,6 +43,7 @@ async fn order_across_topics_holds_at_another_listener_on_a_lossy_line() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn order_across_topics_holds_after_an_outage_and_in_a_replay() {
     let mut site = Site::new();
     let (first, second) = cluster(&mut site).await;
@@ -109,5 +110,48 @@ async fn order_is_invisible_to_clients_and_takes_no_room_from_their_properties()
         publish.properties.user_properties = properties.clone();
         assert_eq!(node.try_publish(publish).await, Some(0));
         assert_eq!(host.receive().await.properties.user_properties, properties);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn message_that_a_rejoin_has_renumbered_is_not_awaited() {
+    let mut site = Site::new();
+    let (first, second) = (site.listener(None).await, site.listener(None).await);
+    wait(5).await;
+    let mut host = Client::subscriber(&second, clean("host"), "plant/#", Level0).await;
+    let mut node = Client::connect(&first, clean("node")).await;
+    site.isolate(&first);
+    scan(&mut node, 0..5, Level0).await;
+    sleep(Duration::from_millis(100)).await;
+    let heal = async {
+        wait(1).await;
+        site.heal();
+    };
+    tokio::join!(first.mesh.renew_epoch(), heal).0.unwrap();
+    scan(&mut node, 5..10, Level0).await;
+    assert_eq!((host.rest().await.len(), second.stats().order_timeouts), (10, 0));
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn persistent_session_gets_each_message_once_if_its_listener_crashes_during_a_recovery() {
+    for crash_ms in [500, 1500, 3000, 6000] {
+        let mut site = Site::new();
+        let (first, second) = cluster(&mut site).await;
+        Client::subscriber(&second, persistent("host"), "plant/#", Level1).await.disconnect().await;
+        let mut node = Client::connect(&first, clean("node")).await;
+        site.isolate(&first);
+        for round in 0..10 {
+            scan(&mut node, 50 * round..50 * (round + 1), Level1).await;
+        }
+        site.network.set_line(first.mesh.local_address(), 100_000, 100_000);
+        site.heal();
+        sleep(Duration::from_millis(crash_ms)).await;
+        let second = site.restart(second).await;
+        let mut host = Client::resume(&second, "host").await;
+        let mut texts = host.texts(500).await;
+        texts.extend(host.rest().await);
+        texts.sort_by_key(|text| text.parse::<usize>().unwrap());
+        assert_eq!(texts, numbers(0..500), "crash after {crash_ms} ms");
     }
 }

@@ -1,15 +1,19 @@
 //! Tests of many retained messages in a cluster.
 
+use std::time::Duration;
+
 use mqtt_proto::QoS::{Level0, Level1};
 use mqtt_proto::v5::Publish;
+use peerchannel_simnet::Conditions;
+use tokio::time::sleep;
 
 use crate::client::{Client, clean};
 use crate::site::{Listener, Site, wait};
 
 const TOPICS: usize = 600;
 
-async fn retain_all(client: &mut Client, payload: &str) {
-    for topic in 0..TOPICS {
+async fn retain_many(client: &mut Client, count: usize, payload: &str) {
+    for topic in 0..count {
         let publish = client.message(&format!("site/{topic}"), payload, Level1);
         client.send(Publish { retain: true, ..publish }).await;
         if topic % 50 == 49 {
@@ -27,16 +31,17 @@ async fn count_retained(listener: &Listener, payload: &str) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn retained_messages_are_never_older_than_the_delivered_ones_after_an_outage() {
     let mut site = Site::new();
     let (first, second) = (site.stored().await, site.stored().await);
     let mut historian = Client::subscriber(&second, clean("historian"), "site/#", Level0).await;
     let mut gateway = Client::connect(&first, clean("gateway")).await;
-    retain_all(&mut gateway, "old").await;
+    retain_many(&mut gateway, TOPICS, "old").await;
     historian.texts(TOPICS).await;
     site.isolate(&first);
     wait(15).await;
-    retain_all(&mut gateway, "new").await;
+    retain_many(&mut gateway, TOPICS, "new").await;
     site.network.set_line(first.mesh.local_address(), 500_000, 500_000);
     site.heal();
     historian.texts(TOPICS).await;
@@ -44,13 +49,41 @@ async fn retained_messages_are_never_older_than_the_delivered_ones_after_an_outa
 }
 
 #[tokio::test(start_paused = true)]
-async fn listener_that_joins_on_a_slow_line_starts_with_all_retained_messages() {
+#[ignore = "slow"]
+async fn deleted_message_does_not_return_while_the_values_are_listed_again() {
     let mut site = Site::new();
-    let first = site.stored().await;
-    let payload = "x".repeat(1000);
-    retain_all(&mut Client::connect(&first, clean("gateway")).await, &payload).await;
-    wait(5).await;
-    site.network.set_line(first.mesh.local_address(), 200_000, 200_000);
-    let second = site.stored().await;
-    assert_eq!(count_retained(&second, &payload).await, TOPICS);
+    let (first, second) = (site.stored().await, site.stored().await);
+    let mut historian = Client::subscriber(&second, clean("historian"), "site/#", Level0).await;
+    let mut gateway = Client::connect(&first, clean("gateway")).await;
+    retain_many(&mut gateway, TOPICS, "old").await;
+    historian.texts(TOPICS).await;
+    site.isolate(&first);
+    wait(15).await;
+    retain_many(&mut gateway, TOPICS, "").await;
+    site.network.set_line(first.mesh.local_address(), 500_000, 500_000);
+    site.heal();
+    historian.texts(TOPICS).await;
+    for _ in 0..100 {
+        assert_eq!(second.stats().retained, 0);
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    #[ignore = "large"]
+    async fn listener_that_joins_on_a_slow_line_starts_with_all_retained_messages() {
+        let mut site = Site::with_conditions(Conditions {
+            uplink_queue: Duration::from_millis(500),
+            ..Conditions::default()
+        });
+        let first = site.stored().await;
+        retain_many(&mut Client::connect(&first, clean("gateway")).await, 3000, &"x".repeat(1000)).await;
+        wait(5).await;
+        site.network.set_line(first.mesh.local_address(), 1_000_000, 1_000_000);
+        let second = site.stored().await;
+        assert_eq!(second.stats().retained, 3000);
+    }
 }

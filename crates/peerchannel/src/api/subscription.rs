@@ -273,6 +273,17 @@ impl Subscribed<Incoming> {
         self
     }
 
+    /// Tells a subscription to [latest values](History::Latest) of a value that another subscription has yielded, and
+    /// returns whether that is now the latest one of its key. It then yields neither this value nor an older one.
+    ///
+    /// Two subscriptions catch up at their own pace. With this, a program that reads both every message and the latest
+    /// values keeps a table that is never older than the messages that it has read.
+    ///
+    /// Returns `false` for a message without a key, and in any other subscription.
+    pub fn merge_value(&mut self, message: &Message) -> bool {
+        self.progress.as_mut().and_then(|progress| progress.screen(message)) == Some(Screening::Yield)
+    }
+
     /// Closes the subscription to new messages. It yields those that have already arrived, then ends.
     ///
     /// Drain a lossless subscription this way before leaving the mesh, because leaving discards the retained

@@ -65,7 +65,8 @@ fn a_running_store_is_described_exported_and_backed_up() {
 fn purged_data_is_erased_and_not_accepted_again() {
     for is_running in [false, true] {
         let path = tempfile::tempdir().unwrap();
-        let (running, folder) = (is_running.then_some(filled(&path)), StoreFolder::open(&path).unwrap());
+        let store = filled(&path);
+        let (running, folder) = (is_running.then_some(store), StoreFolder::open(&path).unwrap());
         let before = Some(UNIX_EPOCH + Duration::from_secs(2));
         let purge =
             thread::spawn(move || folder.purge(&Channels::One(stream(1, "a").channel), before, |_| ()));
