@@ -117,7 +117,7 @@ impl Values {
         let changes = std::mem::take(&mut self.changes);
         if !changes.is_empty() {
             shared.with(|engine| {
-                changes.into_iter().for_each(|(value, date_ms)| engine.on_retained(value, date_ms))
+                changes.into_iter().for_each(|(value, date_ms)| engine.on_retained(value, date_ms));
             });
         }
     }
