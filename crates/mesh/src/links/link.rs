@@ -203,6 +203,11 @@ impl Link {
         self.carries_floods() && self.features.contains(Features::MEMBERSHIP)
     }
 
+    /// Returns whether the peer reports the loss of an expelled publisher's messages from their timelines.
+    pub(crate) fn checks_revoked(&self) -> bool {
+        self.features.contains(Features::CLIENTS)
+    }
+
     /// Returns when the lane's queue became more than half full, or `None` if it is low.
     pub(crate) fn high_since(&self, lane: DataLane) -> Option<Time> {
         match lane {

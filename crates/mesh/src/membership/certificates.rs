@@ -76,16 +76,18 @@ impl Certificates {
         matches!(self.expelled.get(&node), Some(Some(since)) if now.since(*since) < RETURN_TIME)
     }
 
-    fn expel(&mut self, node: NodeId, running_at: Option<Time>) {
+    /// Returns the node that this one has displaced from the full list.
+    fn expel(&mut self, node: NodeId, running_at: Option<Time>) -> Option<NodeId> {
         if !self.has_expelled(node) {
             self.expelled.insert(node, running_at);
             self.expulsion_order.push_back(node);
         }
-        if self.expelled.len() > EXPELLED_MAX
-            && let Some(longest) = self.expulsion_order.pop_front()
-        {
-            self.expelled.remove(&longest);
+        if self.expelled.len() <= EXPELLED_MAX {
+            return None;
         }
+        let longest = self.expulsion_order.pop_front()?;
+        self.expelled.remove(&longest);
+        Some(longest)
     }
 }
 
@@ -192,7 +194,8 @@ impl Membership {
 
     /// Removes a member whose certificate is no longer accepted.
     pub(crate) fn expel(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
-        self.certificates.expel(node, self.members.is_alive(node).then_some(now));
+        let displaced = self.certificates.expel(node, self.members.is_alive(node).then_some(now));
+        self.events.extend(displaced.map(MembershipEvent::RecordForgotten));
         self.former.remove(node);
         let inside = self.members.is_inside(node);
         let already_reported = self.just_failed.remove(&node).is_some();

@@ -222,7 +222,7 @@ pub(crate) enum MembershipEvent {
     /// Another member reported that it has a link to a member that this node suspects of having failed. The
     /// suspected member may therefore be worth dialing.
     SuspectVouched,
-    /// The record of a former publisher was evicted.
+    /// The record of a former publisher, or the note of its expulsion, was evicted.
     RecordForgotten(NodeId),
     /// The certificate in a member's record was accepted.
     Certified(NodeId),

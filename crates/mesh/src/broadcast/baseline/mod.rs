@@ -9,6 +9,7 @@ mod absence;
 mod exchange;
 mod missed;
 mod reconnect;
+mod revoked;
 mod selected;
 mod timeline_queue;
 mod timelines;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use peerchannel_wire::{Channels, Extension, Features, Position, Sequence, StreamId, StreamTimeline};
 
 use super::JoinBaseline;
+use super::revoked::is_revoked;
 use crate::broadcast::env::Env;
 use crate::broadcast::stream::{
     ENDED_STREAM_LIFETIME_CROWDED, Evidence, FollowError, Inbound, Repair, StreamTable, has_ended, is_active,
@@ -217,18 +218,22 @@ impl JoinBaseline {
         timeline.merge(now, &received.checkpoints);
         let is_forgotten = streams.may_be_forgotten(env.cx, env.membership, stream)
             && streams.reaches_evicted(now, &timeline);
-        if is_forgotten
+        let history = timeline.before(self.absence.joined());
+        // A stream that this node may have forgotten can also be from the other side of a partition.
+        let may_be_lost = is_forgotten
+            || (is_revoked(env.cx, env.membership, now, stream)
+                && history < *contiguous
+                && streams.timeline_of(env.cx, stream).is_none_or(|(position, _)| position < *contiguous));
+        if may_be_lost
             && let Some(newest) = timeline.newest()
             && env.links.get(from).is_some_and(|link| link.status.was_apart_at(now.since(link.since), newest))
         {
-            // The stream may be one from the other side of a partition, which never reached this node.
             self.report_absence(env, streams, now, Moment::at(now).since(newest));
         }
         let known = is_forgotten || streams.is_dormant_through(stream, *contiguous);
         if known || env.cx.is_own(stream) || *contiguous == Sequence::ZERO {
             return TimelineOutcome::Ignored;
         }
-        let history = timeline.before(self.absence.joined());
         // A restored publisher may have committed these below an epoch that is retired here.
         if history < *contiguous {
             streams.readmit(stream.origin, stream.epoch);

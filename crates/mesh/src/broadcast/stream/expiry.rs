@@ -10,6 +10,7 @@ use super::table::StreamTable;
 use crate::broadcast::env::Env;
 use crate::context::{Context, Moment, Timeline, Timer};
 use crate::input::LinkId;
+use crate::links::Link;
 use crate::membership::{Membership, TOMBSTONE_LIFETIME};
 use crate::store::End;
 use crate::time::Time;
@@ -58,7 +59,10 @@ impl StreamTable {
             .collect();
         for (stream, over) in ended {
             self.fingerprint = None;
-            if !is_verifiable(env.cx, env.membership, &stream) {
+            // The dormant streams of an expelled node are judged when a neighbor returns.
+            if !is_verifiable(env.cx, env.membership, &stream)
+                && !env.membership.certificates().has_expelled(stream.origin)
+            {
                 let newest = self.get(&stream).filter(|it| it.proven).and_then(|it| it.timeline.newest());
                 self.forgotten = self.forgotten.max(newest);
             }
@@ -83,34 +87,36 @@ impl StreamTable {
         self.forgotten = self.forgotten.max(newest);
     }
 
-    /// Returns the time of the newest message that this node can no longer offer to `peer`.
+    /// Returns the time of the newest message that this node can no longer offer to a neighbor, and of which it sends
+    /// that neighbor no timeline.
     pub(crate) fn newest_forgotten(
         &self,
         cx: &Context,
         membership: &Membership,
         now: Time,
-        peer: NodeId,
+        link: &Link,
     ) -> Option<Moment> {
-        self.forgotten.max(self.newest_unverifiable(cx, membership, now, peer))
+        self.forgotten.max(self.newest_unverifiable(cx, membership, now, link))
     }
 
-    /// Returns the time of the newest message that `peer` can no longer get from this node, because the publisher's
-    /// certificate is gone.
+    /// Returns the time of the newest such message whose publisher's certificate is gone.
     fn newest_unverifiable(
         &self,
         cx: &Context,
         membership: &Membership,
         now: Time,
-        peer: NodeId,
+        link: &Link,
     ) -> Option<Moment> {
-        membership.certificates().own()?;
+        let certificates = membership.certificates();
+        certificates.own()?;
         let proven = self.iter().filter(|(_, inbound)| inbound.proven);
-        let dormant = membership.certificates().expelled().flat_map(|node| self.dormant.of_origin(node));
+        let dormant = certificates.expelled().flat_map(|node| self.dormant.of_origin(node));
         proven
             .map(|(stream, inbound)| (stream, &inbound.timeline))
             .chain(dormant.map(|(stream, dormant)| (stream, &dormant.timeline)))
-            .filter(|(stream, _)| stream.origin != peer && !is_verifiable(cx, membership, stream))
-            .filter(|(stream, _)| !membership.certificates().may_return(now, stream.origin))
+            .filter(|(stream, _)| stream.origin != link.peer && !is_verifiable(cx, membership, stream))
+            .filter(|(stream, _)| !certificates.may_return(now, stream.origin))
+            .filter(|(stream, _)| !(link.checks_revoked() && certificates.has_expelled(stream.origin)))
             .filter_map(|(_, timeline)| timeline.newest())
             .max()
     }

@@ -104,7 +104,7 @@ impl Publisher {
 
     pub(crate) fn send_status(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let Some(link) = env.links.get(id) else { return };
-        let own = env.broadcast.streams().newest_forgotten(env.cx, env.membership, now, link.peer);
+        let own = env.broadcast.streams().newest_forgotten(env.cx, env.membership, now, link);
         // A member that stands in has not seen the streams that its other neighbors have expired.
         let stands_in = env.cx.config.selective && env.broadcast.streams().selection().has_all();
         let others =

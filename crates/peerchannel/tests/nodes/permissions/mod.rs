@@ -5,6 +5,7 @@ mod enforcement;
 mod enrollment;
 mod expiry;
 mod expulsion;
+mod returns;
 mod rights_change;
 mod roster;
 mod sealing;

@@ -1,0 +1,135 @@
+//! Tests of a reader that returns at about the time at which a publisher's certificate is revoked.
+
+use std::time::Duration;
+
+use peerchannel::{Mesh, Subscription};
+use tokio::time::sleep;
+
+use super::{Plant, items, wait};
+
+#[derive(Debug, Clone, Copy)]
+enum Publisher {
+    Running,
+    Stopped,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Revocation {
+    Expulsion,
+    ChangeOfRights,
+}
+
+const CASES: [(Publisher, Revocation); 4] = [
+    (Publisher::Stopped, Revocation::ChangeOfRights),
+    (Publisher::Stopped, Revocation::Expulsion),
+    (Publisher::Running, Revocation::ChangeOfRights),
+    (Publisher::Running, Revocation::Expulsion),
+];
+
+/// A mesh in which `display` is suspended, and has missed messages of `sensor`.
+struct Absence {
+    plant: Plant,
+    display: Mesh,
+    inbox: Subscription,
+    _others: [Mesh; 2],
+}
+
+impl Absence {
+    async fn new(publisher: Publisher, texts: &[String]) -> Self {
+        let mut plant = Plant::new().await;
+        let sensor = plant.member("sensor", "publish:a").await;
+        let display = plant.member("display", "read:a").await;
+        let other = plant.member("other", "read:b").await;
+        let inbox = display.channel("a").subscribe();
+        wait(70).await;
+        display.suspend().await.unwrap();
+        wait(15).await;
+        for text in texts {
+            sensor.channel("a").publish(text.clone()).await.unwrap().committed().await.unwrap();
+        }
+        if matches!(publisher, Publisher::Stopped) {
+            sensor.leave().await;
+        }
+        wait(15).await;
+        Self { plant, display, inbox, _others: [sensor, other] }
+    }
+
+    async fn revoke(&self, revocation: Revocation) {
+        let (owner, rights) = (&self.plant.owner, "publish:b".parse().unwrap());
+        match revocation {
+            Revocation::Expulsion => _ = owner.expel("sensor").await.unwrap(),
+            Revocation::ChangeOfRights => _ = owner.set_rights("sensor", &rights).await.unwrap(),
+        }
+    }
+
+    /// Resumes the reader, revokes the certificate after `delay`, and returns all that the reader gets.
+    async fn end(mut self, delay: Duration, revocation: Revocation) -> Vec<String> {
+        self.display.resume().await.unwrap();
+        sleep(delay).await;
+        self.revoke(revocation).await;
+        wait(120).await;
+        items(&mut self.inbox).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn reader_gets_a_report_for_messages_that_were_revoked_while_it_was_away() {
+    for (publisher, revocation) in CASES {
+        for seconds in [1, 30, 4000] {
+            let mut absence = Absence::new(publisher, &["missed".to_owned()]).await;
+            absence.revoke(revocation).await;
+            wait(seconds).await;
+            absence.display.resume().await.unwrap();
+            wait(120).await;
+            let items = items(&mut absence.inbox).await;
+            let is_reported = items.first().is_some_and(|item| item.contains("missing"));
+            assert!(is_reported, "{publisher:?}, {revocation:?}, {seconds} s: {items:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn reader_that_has_caught_up_gets_no_report_for_a_later_revocation() {
+    for (publisher, revocation) in CASES {
+        let texts = ["missed".to_owned()];
+        let items = Absence::new(publisher, &texts).await.end(Duration::from_secs(5), revocation).await;
+        assert_eq!(items, texts, "{publisher:?}, {revocation:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn reader_gets_its_messages_and_no_report_if_the_change_keeps_their_channel() {
+    for (name, rights) in [("sensor", "publish:#"), ("display", "read:#")] {
+        for delay_ms in [0, 100, 5000] {
+            let texts = ["missed".to_owned()];
+            let mut absence = Absence::new(Publisher::Running, &texts).await;
+            absence.display.resume().await.unwrap();
+            sleep(Duration::from_millis(delay_ms)).await;
+            absence.plant.owner.set_rights(name, &rights.parse().unwrap()).await.unwrap();
+            wait(120).await;
+            assert_eq!(items(&mut absence.inbox).await, texts, "{name}, {delay_ms} ms");
+        }
+    }
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    #[ignore = "large"]
+    async fn reader_that_is_still_catching_up_gets_every_message_or_a_report() {
+        let texts: Vec<_> = (0..20).map(|number| format!("{number:20000}")).collect();
+        for (publisher, revocation) in CASES {
+            for delay_ms in [0, 40, 80, 120, 160, 200, 300, 600, 1500, 3000] {
+                let absence = Absence::new(publisher, &texts).await;
+                absence.plant.world.network.set_line(absence.display.local_address(), 1_000_000, 1_000_000);
+                let items = absence.end(Duration::from_millis(delay_ms), revocation).await;
+                let is_reported = items.iter().any(|item| item.contains("missing"));
+                assert!(items == texts || is_reported, "{publisher:?}, {revocation:?}, {delay_ms} ms");
+            }
+        }
+    }
+}
