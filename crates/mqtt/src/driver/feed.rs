@@ -9,7 +9,7 @@ use peerchannel::error::{HistoryError, Left};
 use peerchannel::membership::Epoch;
 use peerchannel::security::{Right, Rights};
 use peerchannel::{Cursor, History, Incoming, Mesh, Subscription};
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::LOAD_TIMEOUT;
 use super::rebase::{Overlap, lacks_archive};
@@ -128,19 +128,31 @@ impl Feed {
 
     /// Reads the retained messages, skips the history, and takes the first checkpoints. Cancel safe.
     pub(super) async fn load(&mut self, shared: &Shared) {
-        self.values.load(shared).await;
-        let mut deadline = Instant::now() + LOAD_TIMEOUT;
-        // Each session gets these messages, and reports their losses, in its own replay.
-        while let Ok(Some(item)) = timeout_at(deadline, self.messages.next_in_history()).await {
-            deadline = Instant::now() + LOAD_TIMEOUT;
-            if let Incoming::Message(message) = item {
-                let series = message::series(message.from, message.epoch, message.channel.as_str());
-                let position = Position { series, number: message.sequence.get() };
-                self.sequencer.skip(message.from, position, self.now_ms(), &mut Vec::new());
-                if let Some(id) = message.id() {
-                    shared.with(|engine| engine.on_message_id(id));
-                }
+        // Each session gets the skipped messages, and reports their losses, in its own replay.
+        let began = self.began;
+        let mut skip = |item: Incoming| {
+            let Some(message) = item.message() else { return };
+            let series = message::series(message.from, message.epoch, message.channel.as_str());
+            let position = Position { series, number: message.sequence.get() };
+            self.sequencer.skip(message.from, position, millis_since(began), &mut Vec::new());
+            if let Some(id) = message.id() {
+                shared.with(|engine| engine.on_message_id(id));
             }
+        };
+        // An unread subscription would slow down the mesh's publishers for as long as the values take.
+        let skip_all = async {
+            while let Some(item) = self.messages.next().await {
+                skip(item);
+                tokio::task::coop::consume_budget().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.values.load(shared) => {}
+            () = skip_all => {}
+        }
+        while let Ok(Some(item)) = timeout(LOAD_TIMEOUT, self.messages.next_in_history()).await {
+            skip(item);
             tokio::task::coop::consume_budget().await;
         }
         self.sequencer.begin(self.now_ms(), reads_all_topics(shared.mesh().rights()));
@@ -327,8 +339,12 @@ impl Feed {
     }
 
     fn now_ms(&self) -> u64 {
-        self.began.elapsed().as_millis().try_into().unwrap_or(u64::MAX)
+        millis_since(self.began)
     }
+}
+
+fn millis_since(began: Instant) -> u64 {
+    began.elapsed().as_millis().try_into().unwrap_or(u64::MAX)
 }
 
 /// Returns the time until the next checkpoint.

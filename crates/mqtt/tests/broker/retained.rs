@@ -24,45 +24,36 @@ async fn retain_many(client: &mut Client, count: usize, payload: &str) {
     }
 }
 
-/// Returns how many of the messages that a new subscriber gets have this payload.
-async fn count_retained(listener: &Listener, payload: &str) -> usize {
-    let mut panel = Client::subscriber(listener, clean("panel"), "site/#", Level0).await;
-    panel.rest().await.iter().filter(|text| *text == payload).count()
+/// Changes all values during an outage, and returns two listeners once the second has delivered the changes.
+async fn change_during_outage(site: &mut Site, payload: &str) -> (Listener, Listener) {
+    let (first, second) = (site.stored().await, site.stored().await);
+    let mut historian = Client::subscriber(&second, clean("historian"), "site/#", Level0).await;
+    let mut gateway = Client::connect(&first, clean("gateway")).await;
+    retain_many(&mut gateway, TOPICS, "old").await;
+    historian.texts(TOPICS).await;
+    site.isolate(&first);
+    wait(15).await;
+    retain_many(&mut gateway, TOPICS, payload).await;
+    site.network.set_line(first.mesh.local_address(), 500_000, 500_000);
+    site.heal();
+    historian.texts(TOPICS).await;
+    (first, second)
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn retained_messages_are_never_older_than_the_delivered_ones_after_an_outage() {
     let mut site = Site::new();
-    let (first, second) = (site.stored().await, site.stored().await);
-    let mut historian = Client::subscriber(&second, clean("historian"), "site/#", Level0).await;
-    let mut gateway = Client::connect(&first, clean("gateway")).await;
-    retain_many(&mut gateway, TOPICS, "old").await;
-    historian.texts(TOPICS).await;
-    site.isolate(&first);
-    wait(15).await;
-    retain_many(&mut gateway, TOPICS, "new").await;
-    site.network.set_line(first.mesh.local_address(), 500_000, 500_000);
-    site.heal();
-    historian.texts(TOPICS).await;
-    assert_eq!(count_retained(&second, "new").await, TOPICS);
+    let (_first, second) = change_during_outage(&mut site, "new").await;
+    let mut panel = Client::subscriber(&second, clean("panel"), "site/#", Level0).await;
+    assert_eq!(panel.rest().await, ["new"; TOPICS]);
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn deleted_message_does_not_return_while_the_values_are_listed_again() {
     let mut site = Site::new();
-    let (first, second) = (site.stored().await, site.stored().await);
-    let mut historian = Client::subscriber(&second, clean("historian"), "site/#", Level0).await;
-    let mut gateway = Client::connect(&first, clean("gateway")).await;
-    retain_many(&mut gateway, TOPICS, "old").await;
-    historian.texts(TOPICS).await;
-    site.isolate(&first);
-    wait(15).await;
-    retain_many(&mut gateway, TOPICS, "").await;
-    site.network.set_line(first.mesh.local_address(), 500_000, 500_000);
-    site.heal();
-    historian.texts(TOPICS).await;
+    let (_first, second) = change_during_outage(&mut site, "").await;
     for _ in 0..100 {
         assert_eq!(second.stats().retained, 0);
         sleep(Duration::from_millis(100)).await;
