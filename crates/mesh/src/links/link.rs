@@ -34,7 +34,7 @@ use peerchannel_wire::{
     LinkPurpose, NodeId, StreamId,
 };
 
-use super::status::NeighborStatus;
+use super::status::{NeighborStatus, SEPARATIONS_KEPT};
 use super::vivaldi::RoundTrips;
 use crate::context::ChannelMap;
 use crate::input::{DialId, LinkId};
@@ -203,9 +203,9 @@ impl Link {
         self.carries_floods() && self.features.contains(Features::MEMBERSHIP)
     }
 
-    /// Returns whether the peer reports the loss of an expelled publisher's messages from their timelines.
-    pub(crate) fn checks_revoked(&self) -> bool {
-        self.features.contains(Features::CLIENTS)
+    /// Returns whether the peer may still be catching up, and reports the loss of revoked streams from their timelines.
+    pub(crate) fn checks_revoked(&self, now: Time) -> bool {
+        now.since(self.since) < SEPARATIONS_KEPT && self.features.contains(Features::CLIENTS)
     }
 
     /// Returns when the lane's queue became more than half full, or `None` if it is low.

@@ -22,6 +22,13 @@ use crate::time::Time;
 /// Maximum time that a neighbor may stay linked without a verified record.
 const UNPROVEN_MAX: Duration = Duration::from_secs(10);
 
+/// When this node learned of an expulsion, and whether it believed the expelled node to be running then.
+#[derive(Debug, Clone, Copy)]
+struct Expulsion {
+    at: Time,
+    was_running: bool,
+}
+
 /// The state of a publisher's certificate, which decides whether this node accepts its messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Certification {
@@ -48,8 +55,7 @@ pub(crate) struct Certificates {
     /// Whether a publisher's record is needed even where the member table is not expected to have it.
     requires_records: bool,
 
-    /// The expelled nodes, and the time of the expulsion for those that were running then.
-    expelled: BTreeMap<NodeId, Option<Time>>,
+    expelled: BTreeMap<NodeId, Expulsion>,
     // Invariant: the nodes of `expelled`, in the order of expulsion.
     expulsion_order: VecDeque<NodeId>,
 }
@@ -73,13 +79,17 @@ impl Certificates {
 
     /// Returns whether a node has just been expelled, and may be about to return with other rights.
     pub(crate) fn may_return(&self, now: Time, node: NodeId) -> bool {
-        matches!(self.expelled.get(&node), Some(Some(since)) if now.since(*since) < RETURN_TIME)
+        self.expelled.get(&node).is_some_and(|it| it.was_running && now.since(it.at) < RETURN_TIME)
+    }
+
+    pub(crate) fn has_expelled_after(&self, node: NodeId, time: Time) -> bool {
+        self.expelled.get(&node).is_some_and(|expulsion| expulsion.at > time)
     }
 
     /// Returns the node that this one has displaced from the full list.
-    fn expel(&mut self, node: NodeId, running_at: Option<Time>) -> Option<NodeId> {
+    fn expel(&mut self, node: NodeId, expulsion: Expulsion) -> Option<NodeId> {
         if !self.has_expelled(node) {
-            self.expelled.insert(node, running_at);
+            self.expelled.insert(node, expulsion);
             self.expulsion_order.push_back(node);
         }
         if self.expelled.len() <= EXPELLED_MAX {
@@ -194,7 +204,8 @@ impl Membership {
 
     /// Removes a member whose certificate is no longer accepted.
     pub(crate) fn expel(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
-        let displaced = self.certificates.expel(node, self.members.is_alive(node).then_some(now));
+        let displaced =
+            self.certificates.expel(node, Expulsion { at: now, was_running: self.members.is_alive(node) });
         self.events.extend(displaced.map(MembershipEvent::RecordForgotten));
         self.former.remove(node);
         let inside = self.members.is_inside(node);

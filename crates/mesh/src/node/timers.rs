@@ -127,7 +127,7 @@ impl Node {
         self.policy.expire_backoffs(now);
         self.best_effort.expire(now);
         self.broadcast.expire(&mut broadcast_env!(self), now);
-        self.broadcast.repeat_revoked_timelines(&mut broadcast_env!(self), now);
+        self.broadcast.send_revoked_timelines(&mut broadcast_env!(self), now);
         self.publish.repeat_status(&mut publish_env!(self), now);
         self.publish.release_idle(&mut publish_env!(self));
         self.publish.forget_custody(&publish_env!(self), now);

@@ -141,6 +141,11 @@ impl Absence {
         self.absence_within(now, HEALING_TIME)
     }
 
+    /// Returns whether messages of this age were lost to a partition, and not to this node's own absence.
+    pub(super) fn is_partition(&self, now: Time, age: Duration) -> bool {
+        self.absent_since(now).is_none_or(|since| since > Moment::at(now).minus(age))
+    }
+
     /// Returns the period of this node's current or recent absence, in which a new neighbor may have received
     /// messages that this node lacks.
     ///

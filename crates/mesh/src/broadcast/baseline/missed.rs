@@ -38,9 +38,6 @@ impl JoinBaseline {
         let dormant = dormant.filter(|stream| is_verifiable(env.cx, env.membership, stream));
         let ids: Vec<StreamId> = recent.chain(dormant).cloned().collect();
         self.send_timelines(env, streams, now, id, ids);
-        if env.membership.certificates().has_expelled_any() {
-            self.send_revoked_timelines(env, streams, now, id);
-        }
     }
 
     /// Returns the neighbor to ask about the time before this node's join, and the start of that time, if a neighbor

@@ -19,6 +19,7 @@ use peerchannel_wire::{Position, StreamId};
 pub(crate) use self::absence::Absence;
 pub(crate) use self::exchange::{Discovery, is_presumed_history, skip_if_history};
 pub(crate) use self::reconnect::is_returning;
+pub(crate) use self::revoked::is_revoked;
 use self::timeline_queue::TimelineQueue;
 pub(crate) use self::timelines::{TimelineOutcome, needs_timeline, request_timeline};
 use crate::broadcast::stream::StreamTable;

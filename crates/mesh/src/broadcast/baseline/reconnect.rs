@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{Extension, Member, MemberStatus, NodeId};
+use peerchannel_wire::{ChannelName, Extension, Member, MemberStatus, NodeId};
 
 use super::JoinBaseline;
 use super::absence::LINK_TIMEOUT;
@@ -72,13 +72,27 @@ impl JoinBaseline {
         if Moment::at(now).minus(age) >= self.absence.joined() {
             streams.report_incomplete(env.cx, now, None, IncompleteReason::LongAbsence);
         }
-        // If this node's own absence explains the loss, its neighbors are not affected.
-        if self.absence.absent_since(now).is_some_and(|since| since <= Moment::at(now).minus(age)) {
-            return;
+        if self.absence.is_partition(now, age) {
+            let same_side = env.links.flooding().filter(|link| now.since(link.since) >= LINK_TIMEOUT);
+            for id in same_side.map(|link| link.id).collect::<Vec<_>>() {
+                env.links.send_extension(env.cx, id, &Extension::PartitionLoss(age));
+            }
         }
-        let same_side = env.links.flooding().filter(|link| now.since(link.since) >= LINK_TIMEOUT);
-        for id in same_side.map(|link| link.id).collect::<Vec<_>>() {
-            env.links.send_extension(env.cx, id, &Extension::PartitionLoss(age));
+    }
+
+    /// Like [`report_absence`](Self::report_absence), for messages of one channel. The notice of a partition cannot name
+    /// a channel.
+    pub(super) fn report_absence_in(
+        &mut self,
+        env: &mut Env<'_>,
+        streams: &mut StreamTable,
+        now: Time,
+        channel: &ChannelName,
+        age: Duration,
+    ) {
+        streams.report_incomplete(env.cx, now, Some(channel), IncompleteReason::LongAbsence);
+        if self.absence.is_partition(now, age) {
+            self.report_absence(env, streams, now, age);
         }
     }
 }

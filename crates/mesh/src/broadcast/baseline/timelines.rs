@@ -219,16 +219,20 @@ impl JoinBaseline {
         let is_forgotten = streams.may_be_forgotten(env.cx, env.membership, stream)
             && streams.reaches_evicted(now, &timeline);
         let history = timeline.before(self.absence.joined());
+        let lacks_revoked = is_revoked(env, now, stream)
+            && history < *contiguous
+            && streams.timeline_of(env.cx, stream).is_none_or(|(position, _)| position < *contiguous);
         // A stream that this node may have forgotten can also be from the other side of a partition.
-        let may_be_lost = is_forgotten
-            || (is_revoked(env.cx, env.membership, now, stream)
-                && history < *contiguous
-                && streams.timeline_of(env.cx, stream).is_none_or(|(position, _)| position < *contiguous));
-        if may_be_lost
+        if (is_forgotten || lacks_revoked)
             && let Some(newest) = timeline.newest()
             && env.links.get(from).is_some_and(|link| link.status.was_apart_at(now.since(link.since), newest))
         {
-            self.report_absence(env, streams, now, Moment::at(now).since(newest));
+            let age = Moment::at(now).since(newest);
+            if lacks_revoked {
+                self.report_absence_in(env, streams, now, &stream.channel, age);
+            } else {
+                self.report_absence(env, streams, now, age);
+            }
         }
         let known = is_forgotten || streams.is_dormant_through(stream, *contiguous);
         if known || env.cx.is_own(stream) || *contiguous == Sequence::ZERO {

@@ -53,8 +53,8 @@ impl Broadcast {
         self.baseline.send_missed_timelines(env, &self.streams, now, id, missed);
     }
 
-    pub(crate) fn repeat_revoked_timelines(&mut self, env: &mut Env<'_>, now: Time) {
-        self.baseline.repeat_revoked_timelines(env, &self.streams, now);
+    pub(crate) fn send_revoked_timelines(&mut self, env: &mut Env<'_>, now: Time) {
+        self.baseline.send_revoked_timelines(env, &self.streams, now);
     }
 
     pub(crate) fn neighbor_to_ask(&self, links: &Links, now: Time) -> Option<(LinkId, Moment)> {

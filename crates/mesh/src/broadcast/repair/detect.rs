@@ -10,11 +10,11 @@ use peerchannel_wire::{Batch, Route, Sequence, StreamId, StreamRange};
 
 use super::slow_parent::supplier;
 use super::{LossRecovery, RecoveryParts};
-use crate::broadcast::baseline::{needs_timeline, request_timeline};
+use crate::broadcast::baseline::{is_revoked, needs_timeline, request_timeline};
 use crate::broadcast::env::{BroadcastEvent, Env};
 use crate::broadcast::stream::{Evidence, FollowError, PULL_TIMEOUT_MIN, Repair, StreamTable, is_active};
 use crate::broadcast::tree::unsuppress;
-use crate::context::Timer;
+use crate::context::{Moment, Timer};
 use crate::input::LinkId;
 use crate::membership::Certification;
 use crate::time::Time;
@@ -110,9 +110,15 @@ impl LossRecovery {
         if parts.streams.is_dormant_through(stream, through) {
             return; // nothing new in a dormant stream
         }
-        if let Certification::Expelled | Certification::Forbidden =
-            env.membership.certification(env.cx, stream)
-        {
+        // A node that returns hears of a change of rights as an expulsion first. Its repair then either gets the
+        // messages under the new certificate, or reports them.
+        let has_returned = || {
+            env.links
+                .get(from)
+                .is_some_and(|link| link.status.was_apart_at(now.since(link.since), Moment::at(now)))
+        };
+        let is_expelled = env.membership.certification(env.cx, stream) == Certification::Expelled;
+        if is_revoked(env, now, stream) || (is_expelled && !has_returned()) {
             return; // this node would not accept the messages
         }
         if parts.streams.request_age(env, from, stream) {

@@ -116,7 +116,9 @@ impl StreamTable {
             .chain(dormant.map(|(stream, dormant)| (stream, &dormant.timeline)))
             .filter(|(stream, _)| stream.origin != link.peer && !is_verifiable(cx, membership, stream))
             .filter(|(stream, _)| !certificates.may_return(now, stream.origin))
-            .filter(|(stream, _)| !(link.checks_revoked() && certificates.has_expelled(stream.origin)))
+            .filter(|(stream, _)| {
+                !(link.checks_revoked(now) && certificates.has_expelled_after(stream.origin, link.since))
+            })
             .filter_map(|(_, timeline)| timeline.newest())
             .max()
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerchannel::{Mesh, Subscription};
+use peerchannel::{Config, Mesh, Subscription};
 use tokio::time::sleep;
 
 use super::{Plant, items, wait};
@@ -31,16 +31,23 @@ struct Absence {
     plant: Plant,
     display: Mesh,
     inbox: Subscription,
+    /// A channel in which nothing is published.
+    other_inbox: Subscription,
     _others: [Mesh; 2],
 }
 
 impl Absence {
     async fn new(publisher: Publisher, texts: &[String]) -> Self {
+        Self::with_config(Config::default(), publisher, texts).await
+    }
+
+    async fn with_config(config: Config, publisher: Publisher, texts: &[String]) -> Self {
         let mut plant = Plant::new().await;
         let sensor = plant.member("sensor", "publish:a").await;
-        let display = plant.member("display", "read:a").await;
+        let credential = plant.credential("display", "read:a read:c").await;
+        let display = plant.join().member(credential).config(config).await.unwrap();
         let other = plant.member("other", "read:b").await;
-        let inbox = display.channel("a").subscribe();
+        let [inbox, other_inbox] = ["a", "c"].map(|channel| display.channel(channel).subscribe());
         wait(70).await;
         display.suspend().await.unwrap();
         wait(15).await;
@@ -51,7 +58,7 @@ impl Absence {
             sensor.leave().await;
         }
         wait(15).await;
-        Self { plant, display, inbox, _others: [sensor, other] }
+        Self { plant, display, inbox, other_inbox, _others: [sensor, other] }
     }
 
     async fn revoke(&self, revocation: Revocation) {
@@ -111,6 +118,31 @@ async fn reader_gets_its_messages_and_no_report_if_the_change_keeps_their_channe
             absence.plant.owner.set_rights(name, &rights.parse().unwrap()).await.unwrap();
             wait(120).await;
             assert_eq!(items(&mut absence.inbox).await, texts, "{name}, {delay_ms} ms");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn reader_that_wakes_only_briefly_gets_the_report_and_only_in_the_channel_that_was_lost() {
+    for config in [Config::default(), Config::low_power()] {
+        for (publisher, revocation) in CASES {
+            let mut absence = Absence::with_config(config.clone(), publisher, &["missed".to_owned()]).await;
+            absence.revoke(revocation).await;
+            for _ in 0..3 {
+                wait(200).await;
+                absence.display.resume().await.unwrap();
+                wait(5).await;
+                absence.display.suspend().await.unwrap();
+            }
+            let missed = items(&mut absence.inbox).await;
+            assert!(
+                missed.iter().any(|item| item.contains("missing")),
+                "{publisher:?}, {revocation:?}: {missed:?}"
+            );
+            if let (Publisher::Running, Revocation::ChangeOfRights) = (publisher, revocation) {
+                assert_eq!(items(&mut absence.other_inbox).await, [""; 0]);
+            }
         }
     }
 }
