@@ -141,9 +141,11 @@ impl Absence {
         self.absence_within(now, HEALING_TIME)
     }
 
-    /// Returns whether messages of this age were lost to a partition, and not to this node's own absence.
-    pub(super) fn is_partition(&self, now: Time, age: Duration) -> bool {
-        self.absent_since(now).is_none_or(|since| since > Moment::at(now).minus(age))
+    /// Returns whether a moment is within this node's latest absence or pause, however long ago that ended.
+    pub(super) fn includes(&self, moment: Moment) -> bool {
+        let was_offline =
+            self.absent_since <= moment && self.back.is_none_or(|back| moment <= Moment::at(back));
+        was_offline || self.pause.is_some_and(|(began, ended)| began <= moment && moment <= Moment::at(ended))
     }
 
     /// Returns the period of this node's current or recent absence, in which a new neighbor may have received

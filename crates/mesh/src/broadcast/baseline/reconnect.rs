@@ -72,11 +72,13 @@ impl JoinBaseline {
         if Moment::at(now).minus(age) >= self.absence.joined() {
             streams.report_incomplete(env.cx, now, None, IncompleteReason::LongAbsence);
         }
-        if self.absence.is_partition(now, age) {
-            let same_side = env.links.flooding().filter(|link| now.since(link.since) >= LINK_TIMEOUT);
-            for id in same_side.map(|link| link.id).collect::<Vec<_>>() {
-                env.links.send_extension(env.cx, id, &Extension::PartitionLoss(age));
-            }
+        // If this node's own absence explains the loss, its neighbors are not affected.
+        if self.absence.absent_since(now).is_some_and(|since| since <= Moment::at(now).minus(age)) {
+            return;
+        }
+        let same_side = env.links.flooding().filter(|link| now.since(link.since) >= LINK_TIMEOUT);
+        for id in same_side.map(|link| link.id).collect::<Vec<_>>() {
+            env.links.send_extension(env.cx, id, &Extension::PartitionLoss(age));
         }
     }
 
@@ -91,7 +93,7 @@ impl JoinBaseline {
         age: Duration,
     ) {
         streams.report_incomplete(env.cx, now, Some(channel), IncompleteReason::LongAbsence);
-        if self.absence.is_partition(now, age) {
+        if !self.absence.includes(Moment::at(now).minus(age)) {
             self.report_absence(env, streams, now, age);
         }
     }

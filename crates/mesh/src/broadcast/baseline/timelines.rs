@@ -222,15 +222,15 @@ impl JoinBaseline {
         let lacks_revoked = is_revoked(env, now, stream)
             && history < *contiguous
             && streams.timeline_of(env.cx, stream).is_none_or(|(position, _)| position < *contiguous);
-        // A stream that this node may have forgotten can also be from the other side of a partition.
-        if (is_forgotten || lacks_revoked)
-            && let Some(newest) = timeline.newest()
-            && env.links.get(from).is_some_and(|link| link.status.was_apart_at(now.since(link.since), newest))
-        {
+        if let Some((link, newest)) = env.links.get(from).zip(timeline.newest()) {
+            let was_apart = link.status.was_apart_at(now.since(link.since), newest);
+            // A neighbor that joined later passes on the timelines of an absence that this node has claimed.
+            let was_absent = link.checks_revoked(now) && link.status.has_claimed(newest);
             let age = Moment::at(now).since(newest);
-            if lacks_revoked {
+            if lacks_revoked && (was_apart || was_absent) {
                 self.report_absence_in(env, streams, now, &stream.channel, age);
-            } else {
+            } else if is_forgotten && was_apart {
+                // The stream may be one from the other side of a partition, which never reached this node.
                 self.report_absence(env, streams, now, age);
             }
         }

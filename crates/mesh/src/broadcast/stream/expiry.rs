@@ -109,6 +109,12 @@ impl StreamTable {
     ) -> Option<Moment> {
         let certificates = membership.certificates();
         certificates.own()?;
+        let absence =
+            link.status.missed().and_then(|missed| missed.dormant).filter(|_| link.checks_revoked(now));
+        let gets_timeline = |stream: &StreamId, timeline: &Timeline| {
+            certificates.has_expelled_after(stream.origin, link.since)
+                && absence.is_some_and(|since| timeline.newest() >= Some(since))
+        };
         let proven = self.iter().filter(|(_, inbound)| inbound.proven);
         let dormant = certificates.expelled().flat_map(|node| self.dormant.of_origin(node));
         proven
@@ -116,9 +122,7 @@ impl StreamTable {
             .chain(dormant.map(|(stream, dormant)| (stream, &dormant.timeline)))
             .filter(|(stream, _)| stream.origin != link.peer && !is_verifiable(cx, membership, stream))
             .filter(|(stream, _)| !certificates.may_return(now, stream.origin))
-            .filter(|(stream, _)| {
-                !(link.checks_revoked(now) && certificates.has_expelled_after(stream.origin, link.since))
-            })
+            .filter(|(stream, timeline)| !gets_timeline(stream, timeline))
             .filter_map(|(_, timeline)| timeline.newest())
             .max()
     }

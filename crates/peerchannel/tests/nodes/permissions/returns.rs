@@ -33,7 +33,7 @@ struct Absence {
     inbox: Subscription,
     /// A channel in which nothing is published.
     other_inbox: Subscription,
-    _others: [Mesh; 2],
+    others: [Mesh; 2],
 }
 
 impl Absence {
@@ -58,7 +58,7 @@ impl Absence {
             sensor.leave().await;
         }
         wait(15).await;
-        Self { plant, display, inbox, other_inbox, _others: [sensor, other] }
+        Self { plant, display, inbox, other_inbox, others: [sensor, other] }
     }
 
     async fn revoke(&self, revocation: Revocation) {
@@ -145,6 +145,44 @@ async fn reader_that_wakes_only_briefly_gets_the_report_and_only_in_the_channel_
             }
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn loss_of_one_reader_is_not_reported_to_the_others_if_it_gains_a_neighbor_late() {
+    for seconds in [10, 25, 40] {
+        let mut absence = Absence::new(Publisher::Running, &["missed".to_owned()]).await;
+        let mut bystander = absence.plant.owner.channel("c").subscribe();
+        absence.revoke(Revocation::ChangeOfRights).await;
+        wait(30).await;
+        let [_, other] = &absence.others;
+        other.suspend().await.unwrap();
+        absence.display.resume().await.unwrap();
+        wait(seconds).await;
+        other.resume().await.unwrap();
+        wait(150).await;
+        assert_eq!(items(&mut bystander).await, [""; 0], "{seconds} s");
+        assert_eq!(items(&mut absence.other_inbox).await, [""; 0], "{seconds} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn reader_gets_the_report_through_a_neighbor_that_joined_after_the_message() {
+    let mut absence = Absence::new(Publisher::Running, &["missed".to_owned()]).await;
+    absence.revoke(Revocation::ChangeOfRights).await;
+    wait(30).await;
+    let credential = absence.plant.credential("gateway", "read:b").await;
+    let (owner, display) = (absence.plant.owner.local_address(), absence.display.local_address());
+    for other in absence.others.iter().chain([&absence.plant.owner]) {
+        absence.plant.world.network.block(display, other.local_address());
+    }
+    absence.display.resume().await.unwrap();
+    let join = absence.plant.world.join_mesh("m", "").resolver(format!("static:{owner},{display}"));
+    let _gateway = join.member(credential).await.unwrap();
+    wait(120).await;
+    let items = items(&mut absence.inbox).await;
+    assert!(items.iter().any(|item| item.contains("missing")), "{items:?}");
 }
 
 mod full {
