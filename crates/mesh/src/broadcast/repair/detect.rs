@@ -112,13 +112,14 @@ impl LossRecovery {
         }
         // A node that returns hears of a change of rights as an expulsion first. Its repair then either gets the
         // messages under the new certificate, or reports them.
-        let has_returned = || {
-            env.links
-                .get(from)
-                .is_some_and(|link| link.status.was_apart_at(now.since(link.since), Moment::at(now)))
+        let was_missed = || {
+            let newest = parts.streams.get(stream).and_then(|inbound| inbound.timeline().newest());
+            env.links.get(from).zip(newest).is_some_and(|(link, newest)| {
+                newest <= Moment::at(link.since) && link.status.was_apart_at(now.since(link.since), newest)
+            })
         };
         let is_expelled = env.membership.certification(env.cx, stream) == Certification::Expelled;
-        if is_revoked(env, now, stream) || (is_expelled && !has_returned()) {
+        if is_revoked(env, now, stream) || (is_expelled && !was_missed()) {
             return; // this node would not accept the messages
         }
         if parts.streams.request_age(env, from, stream) {
