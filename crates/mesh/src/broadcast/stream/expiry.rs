@@ -111,8 +111,10 @@ impl StreamTable {
         certificates.own()?;
         let absence =
             link.status.missed().and_then(|missed| missed.dormant).filter(|_| link.checks_revoked(now));
+        // With a sampled member table, the neighbor may not know the publisher, and so cannot judge the timeline.
         let gets_timeline = |stream: &StreamId, timeline: &Timeline| {
-            certificates.has_expelled_after(stream.origin, link.since)
+            membership.members().is_complete()
+                && certificates.has_expelled_after(stream.origin, link.since)
                 && absence.is_some_and(|since| timeline.newest() >= Some(since))
         };
         let proven = self.iter().filter(|(_, inbound)| inbound.proven);
