@@ -29,11 +29,18 @@ const NO_MATCHING_SUBSCRIBERS: u8 = 0x10;
 /// How long a broker may be silent while it owes a packet.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Observation {
     Connected { is_present: bool, code: u8 },
     Reply { kind: u8, code: u8 },
     Message { topic: String, payload: String, qos: u8, retain: bool, has_expiry: bool },
+}
+
+impl Observation {
+    /// Returns the topic and the payload of a message.
+    pub(super) fn content(&self) -> Option<(&str, &str)> {
+        if let Self::Message { topic, payload, .. } = self { Some((topic, payload)) } else { None }
+    }
 }
 
 pub(super) struct Client {
@@ -47,6 +54,8 @@ pub(super) struct Client {
     /// The number of the last marker that was sent, and whether it has come back.
     marker: u64,
     has_marker: bool,
+    /// The number of the last marker before the session subscribed to them.
+    early_marker: u64,
     observations: Vec<Observation>,
 }
 
@@ -60,6 +69,7 @@ impl Client {
             unreleased: BTreeSet::new(),
             marker: 0,
             has_marker: false,
+            early_marker: 0,
             observations: Vec::new(),
         }
     }
@@ -78,7 +88,7 @@ impl Client {
             Action::Publish(message) => self.publish(message),
             Action::Reconnect { count, is_persistent } => {
                 for number in 0..*count {
-                    self.publish(&Message { qos: 0, ..plain(READINGS, number.to_string()) });
+                    self.publish(&Message { qos: 0, ..Message::plain(READINGS, number.to_string()) });
                     self.send(DISCONNECT, &[]);
                     self.open(address, (!is_persistent, *is_persistent), None);
                 }
@@ -90,7 +100,7 @@ impl Client {
             }
             Action::Burst { topic, count } => {
                 for number in 0..*count {
-                    self.publish(&plain(topic, format!("burst {number}")));
+                    self.publish(&Message::plain(topic, format!("burst {number}")));
                 }
             }
         }
@@ -106,7 +116,7 @@ impl Client {
         let count = self.observations.len();
         self.marker += 1;
         self.has_marker = false;
-        self.publish(&plain(&self.marker_topic(), self.marker.to_string()));
+        self.publish(&Message::plain(&self.marker_topic(), self.marker.to_string()));
         while !self.has_marker || !self.unreleased.is_empty() || !self.requests.is_empty() {
             self.handle_next();
         }
@@ -144,6 +154,25 @@ impl Client {
         std::mem::take(&mut self.observations)
     }
 
+    /// Returns the number of messages since the observations were last taken.
+    pub(super) fn message_count(&self) -> usize {
+        self.observations.iter().filter_map(Observation::content).count()
+    }
+
+    /// Reads until [`message_count`](Self::message_count) has reached `count`.
+    pub(super) fn await_messages(&mut self, count: usize) {
+        while self.message_count() < count {
+            self.handle_next();
+        }
+    }
+
+    /// Reads until a message is among the observations.
+    pub(super) fn await_message(&mut self, topic: &str, payload: &str) {
+        while !self.observations.iter().any(|it| it.content() == Some((topic, payload))) {
+            self.handle_next();
+        }
+    }
+
     pub(super) fn forget_connection(&mut self) {
         self.stream = None;
     }
@@ -155,6 +184,7 @@ impl Client {
     }
 
     fn subscribe_to_markers(&mut self) {
+        self.early_marker = self.marker;
         self.request(SUBSCRIBE, &self.marker_topic(), &[1]);
     }
 
@@ -225,7 +255,9 @@ impl Client {
 
     /// Handles a packet, and returns its first byte.
     fn handle_next(&mut self) -> u8 {
-        let (kind, body) = self.read().unwrap();
+        let (kind, body) = self.read().unwrap_or_else(|error| {
+            panic!("client {} reads nothing after {:?}: {error}", self.index, self.observations)
+        });
         let pid = body.first_chunk().copied().unwrap_or_default();
         match kind {
             PINGRESP => {}
@@ -268,9 +300,12 @@ impl Client {
             rest = &rest[1 + usize::from(rest[0])..];
         }
         let [topic, payload] = [topic, rest].map(|bytes| String::from_utf8(bytes.to_vec()).unwrap());
-        if topic == self.marker_topic() && payload == self.marker.to_string() {
+        let marker = payload.parse::<u64>().ok().filter(|_| topic == self.marker_topic());
+        // Difference: a resumed session may begin with older messages of another listener.
+        let is_early = marker.is_some_and(|marker| marker <= self.early_marker);
+        if marker == Some(self.marker) {
             self.has_marker = true;
-        } else {
+        } else if !is_early {
             self.observations.push(Observation::Message {
                 topic,
                 payload,
@@ -308,10 +343,6 @@ impl Client {
         stream.read_exact(&mut body)?;
         Ok((header[0], body))
     }
-}
-
-fn plain(topic: &str, payload: String) -> Message {
-    Message { topic: topic.to_owned(), payload, qos: 1, retain: false, expiry_s: None }
 }
 
 fn text(text: &str) -> Vec<u8> {

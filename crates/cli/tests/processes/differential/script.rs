@@ -7,7 +7,8 @@ use rand::{RngExt as _, SeedableRng as _};
 /// The number of clients. Those with an odd index use MQTT 5, and the others 3.1.1.
 pub(super) const CLIENTS: usize = 4;
 
-/// The users are named after the clients' indices. The last two have limited rights.
+/// The users are named after the clients' indices. Users 2 and 3 have limited rights, and 4 and 5
+/// are the witnesses of a cluster.
 pub(super) const ACL: &str = "\
 pattern readwrite sync/%c
 user 0
@@ -25,6 +26,10 @@ topic read t/a
 topic read t/b/1
 topic read t/c/d/#
 topic read t/will/+
+user 4
+topic readwrite #
+user 5
+topic readwrite #
 ";
 
 const TOPICS: [&str; 6] = ["t/a", "t/b/1", "t/b/2", "t/c", "t/c/d/e", "t/c/"];
@@ -37,7 +42,7 @@ const FILTERS: [&str; 4] = ["t/a", "t/b/+", "t/c/#", "t/will/+"];
 pub(super) const READINGS: &str = "t/readings";
 const RECONNECTS: usize = 30;
 
-const STEPS: usize = 150;
+pub(super) const STEPS: usize = 150;
 
 /// A burst exceeds a listener's Receive Maximum.
 const BURST: usize = 300;
@@ -94,10 +99,30 @@ pub(super) struct Message {
     pub(super) expiry_s: Option<u32>,
 }
 
-impl Action {
+/// What a step leaves open in a cluster.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Choice {
+    /// The listener at which a client connects, or that restarts first.
+    pub(super) listener: usize,
+    /// Whether the listeners restart one after the other.
+    pub(super) is_rolling: bool,
+}
+
+impl Step {
     /// Returns whether something expires a second after this.
     pub(super) const fn expires(&self) -> bool {
-        matches!(self, Self::Expire | Self::Publish(Message { expiry_s: Some(1), .. }))
+        matches!(self, Self::Act(_, Action::Expire | Action::Publish(Message { expiry_s: Some(1), .. })))
+    }
+}
+
+impl Action {
+    pub(super) const CONNECT_CLEAN: Self = Self::Connect { is_clean: true, is_persistent: false, will: None };
+}
+
+impl Message {
+    /// Returns a message with QoS 1.
+    pub(super) fn plain(topic: &str, payload: String) -> Self {
+        Self { topic: topic.to_owned(), payload, qos: 1, retain: false, expiry_s: None }
     }
 }
 
@@ -105,12 +130,12 @@ pub(super) const fn uses_version_5(client: usize) -> bool {
     client % 2 == 1
 }
 
-pub(super) fn generate(seed: u64) -> Vec<Step> {
+pub(super) fn generate(seed: u64, count: usize) -> Vec<Step> {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     // For each connected client, whether its session is persistent.
     let mut connections = [None; CLIENTS];
     let mut steps = Vec::new();
-    for number in 0..STEPS {
+    for number in 0..count {
         if rng.random_ratio(1, 40) {
             connections = [None; CLIENTS];
             steps.push(Step::Restart);
@@ -129,6 +154,12 @@ pub(super) fn generate(seed: u64) -> Vec<Step> {
         steps.push(Step::Act(client, action));
     }
     steps
+}
+
+/// Returns a choice for each step, without end.
+pub(super) fn choices(seed: u64) -> impl Iterator<Item = Choice> {
+    let mut rng = ChaCha8Rng::seed_from_u64(!seed);
+    std::iter::repeat_with(move || Choice { listener: rng.random_range(0..2), is_rolling: rng.random() })
 }
 
 /// Returns bursts of messages in random topics, each with one QoS. Mosquitto passes QoS 2 on only at its PUBREL.
