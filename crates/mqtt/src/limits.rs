@@ -24,6 +24,15 @@ pub(crate) struct Limits {
     pub(crate) inflight_max: Option<u16>,
     /// The bytes of unacknowledged messages at which no further one is sent.
     pub(crate) inflight_bytes_max: Option<usize>,
+    pub(crate) queue: QueueLimits,
+}
+
+/// What a session queues while its client is absent.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct QueueLimits {
+    pub(crate) messages_max: Option<usize>,
+    /// The bytes of payloads at which no further message is queued.
+    pub(crate) bytes_max: Option<usize>,
 }
 
 /// The number of clients that may be connected to one `listener` of a `mosquitto.conf`.
@@ -49,6 +58,7 @@ impl Default for Limits {
             aliases_max: ALIASES_MAX,
             inflight_max: None,
             inflight_bytes_max: None,
+            queue: QueueLimits::default(),
         }
     }
 }

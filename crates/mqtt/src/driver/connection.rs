@@ -18,6 +18,7 @@ use super::gate::Gate;
 use super::shared::{DrainRequest, Shared};
 use crate::auth::PolicyId;
 use crate::engine::{ConnectionId, Engine, Flow};
+use crate::limits::Limits;
 
 /// Bytes per read. The engine's lock is held while they are processed.
 const READ_BYTES: usize = 32 << 10;
@@ -55,7 +56,15 @@ pub(super) struct Registration {
 
 impl Registration {
     pub(super) fn new(shared: &Arc<Shared>, policy: PolicyId, address: &str) -> Self {
-        let limits = shared.gate(policy).policy().limits.clone();
+        Self::with_limits(shared, policy, address, shared.gate(policy).policy().limits.clone())
+    }
+
+    pub(super) fn with_limits(
+        shared: &Arc<Shared>,
+        policy: PolicyId,
+        address: &str,
+        limits: Arc<Limits>,
+    ) -> Self {
         Self {
             id: shared.with(|engine| engine.open(address, policy, limits)),
             shared: shared.clone(),

@@ -81,8 +81,7 @@ impl Hub {
     pub(super) fn disconnect(&mut self, cx: &mut Context, id: SessionId) {
         let session = &mut self.sessions[id];
         session.presence = Presence::Disconnected(cx.now);
-        session.outbound.rewind();
-        let removed = session.outbound.remove(|entry| entry.qos == QoS::Level0 || job_of(entry).is_some());
+        let removed = session.outbound.on_disconnected();
         self.review_shares(cx, id);
         self.reassign(cx, removed);
     }
@@ -291,6 +290,11 @@ impl Hub {
             }
             (Offer::Overflow, ..) => {
                 cx.report(Incident::Lost(1), &session.client_id, format_args!("the client's queue is full"));
+            }
+            (Offer::OverQuota, ..) => {
+                let cause =
+                    format_args!("the client's queue has its max_queued_messages or max_queued_bytes");
+                cx.report(Incident::Lost(1), &session.client_id, cause);
             }
             _ => {}
         }

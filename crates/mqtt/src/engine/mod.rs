@@ -36,6 +36,7 @@ mod flights;
 mod outbound;
 mod progress;
 mod queue;
+mod queue_quota;
 
 mod checkpoints;
 mod directory;
@@ -331,6 +332,7 @@ impl<U: Uplink> Engine<U> {
         tracing::debug!(client = ?connect.client_id, user = ?login.user(), "an MQTT client connected");
         let policy = self.connections.get(id).policy;
         let (session, is_present) = self.sessions.connect(&mut self.cx, id, *connect, (policy, login));
+        self.sessions.hub_mut()[session].outbound.on_connected(limits.queue, self.cx.now.wall_ms);
         self.connections.accept(&mut self.cx, id, session);
         connack.session_present = is_present;
         self.connections.get(id).send(connack);

@@ -5,9 +5,11 @@ use mqtt_proto::{Pid, QoS};
 use super::checkpoints::{Checkpoints, Slot};
 use super::connection::Peer;
 use super::context::{Context, Effect, Incident, Ticket};
-use super::flights::{self, Flights};
+use super::flights::{self, Flights, job_of};
 use super::progress::{ReplayId, SessionPosition};
 use super::queue::{Entry, Queue, Source};
+use super::queue_quota::QueueQuota;
+use crate::limits::QueueLimits;
 use crate::record::{Key, ProgressRecord};
 
 /// Bytes after which `transmit` returns, so that the engine's lock is held briefly.
@@ -23,6 +25,8 @@ pub(super) enum Offer {
     Skipped,
     /// The queue is full, and no replay can make up for the message.
     Overflow,
+    /// The message is dropped, because the session has queued all that it may for an absent client.
+    OverQuota,
 }
 
 #[derive(Debug, Default)]
@@ -31,11 +35,13 @@ pub(super) struct Outbound {
     flights: Flights,
     /// `None` unless the session is persistent.
     progress: Option<Box<SessionPosition>>,
+    /// `None` unless a `mosquitto.conf` has set limits.
+    quota: Option<Box<QueueQuota>>,
 }
 
 impl Outbound {
     pub(super) fn persistent(progress: SessionPosition, flights: Flights) -> Self {
-        Self { queue: Queue::default(), flights, progress: Some(Box::new(progress)) }
+        Self { flights, progress: Some(Box::new(progress)), ..Self::default() }
     }
 
     pub(super) fn record(&self, checkpoints: &Checkpoints) -> ProgressRecord {
@@ -53,7 +59,9 @@ impl Outbound {
     }
 
     pub(super) fn offer(&mut self, entry: Entry, limit: usize, now_ms: u64) -> Offer {
-        let has_room = self.queue.has_room(&entry, limit);
+        let is_over_quota = self.quota.as_ref().is_some_and(|quota| quota.excludes(&entry));
+        // A dropped message is marked like a queued one, so that no replay yields it again.
+        let has_room = is_over_quota || self.queue.has_room(&entry, limit);
         if let Some(progress) = &mut self.progress
             && entry.tracking().is_some()
         {
@@ -62,6 +70,14 @@ impl Outbound {
             }
         } else if !has_room {
             return Offer::Overflow;
+        }
+        if let Some(quota) = &mut self.quota {
+            if is_over_quota {
+                quota.note_dropped(&entry);
+                self.retire();
+                return Offer::OverQuota;
+            }
+            quota.note_queued(&entry);
         }
         self.queue.push(entry, now_ms);
         if self.queue.len() == 1 { Offer::First } else { Offer::Queued }
@@ -133,6 +149,17 @@ impl Outbound {
                 progress.note_acknowledged(id);
             }
         }
+        // A mark also covers the earlier messages of its stream, so it passes a dropped one only after them.
+        if let Some(quota) = &mut self.quota
+            && let Some(progress) = &mut self.progress
+            && quota.has_dropped()
+            && self.queue.len() == 0
+            && self.flights.oldest_slot().is_none()
+        {
+            for id in quota.take_dropped() {
+                progress.note_acknowledged(id);
+            }
+        }
     }
 
     /// Removes and returns the messages that `is_removed` selects.
@@ -143,10 +170,22 @@ impl Outbound {
         removed
     }
 
-    /// Prepares for a new connection.
-    pub(super) fn rewind(&mut self) {
+    /// Ends the client's absence, and sets the limits for that and the next one.
+    pub(super) fn on_connected(&mut self, limits: QueueLimits, wall_ms: u64) {
+        if limits != QueueLimits::default() {
+            self.quota.get_or_insert_default().on_connected(limits, wall_ms);
+        }
+    }
+
+    /// Prepares for a new connection. Removes and returns the messages that do not wait for it.
+    pub(super) fn on_disconnected(&mut self) -> Vec<Entry> {
         self.flights.rewind();
         self.leave_replay();
+        let removed = self.remove(|entry| entry.qos == QoS::Level0 || job_of(entry).is_some());
+        if let Some(quota) = &mut self.quota {
+            quota.on_disconnected(&self.queue);
+        }
+        removed
     }
 
     pub(super) fn wants_replay(&self) -> bool {

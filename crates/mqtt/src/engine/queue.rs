@@ -136,6 +136,10 @@ impl Queue {
         self.entries.iter().find_map(Entry::tracking).map(|(_, slot)| slot)
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.iter()
+    }
+
     pub(super) fn len(&self) -> usize {
         self.entries.len()
     }

@@ -11,6 +11,7 @@ use mqtt_proto::TopicName;
 use super::rule::Rule;
 use super::{Objection, Value, limits};
 use crate::codec::Version;
+use crate::limits::QueueLimits;
 
 /// The port of an address without one.
 const DEFAULT_PORT: u16 = 1883;
@@ -46,6 +47,8 @@ pub(crate) struct BridgeConf {
     pub(crate) notifies_only_locally: bool,
     pub(crate) notification_topic: Option<TopicName>,
     pub(crate) tls: TlsConf,
+    /// The limits of its local session, which are those of the clients.
+    pub(crate) queue: QueueLimits,
 }
 
 #[derive(Clone)]
@@ -106,6 +109,7 @@ impl BridgeConf {
             notifies_only_locally: false,
             notification_topic: None,
             tls: TlsConf::default(),
+            queue: QueueLimits::default(),
         })
     }
 

@@ -89,6 +89,8 @@ pub(super) fn set_global(conf: &mut MosquittoConf, name: &str, value: Value<'_>)
             limits.keep_alive_max_s =
                 Some(number(value)?).filter(|seconds| !matches!(*seconds, 0 | u16::MAX));
         }
+        "max_queued_bytes" => limits.queue.bytes_max = count(value)?,
+        "max_queued_messages" => limits.queue.messages_max = count(value)?,
         "persistent_client_expiration" => limits.expiry_max_s = expiration_s(value)?,
         "retain_available" => limits.allows_retain = switch(value)?,
         "sys_interval" => conf.sys_interval_s = Some(number(value)?),
@@ -110,7 +112,7 @@ fn switch(value: Value<'_>) -> Result<bool, Objection> {
     value.switch().map_err(|_| ignored("true or false"))
 }
 
-/// Returns a number of clients, or `None` for one that is not positive, which sets no limit.
+/// Returns a number, or `None` for one that is not positive, which sets no limit.
 fn count(value: Value<'_>) -> Result<Option<usize>, Objection> {
     Ok(usize::try_from(number::<i64>(value)?).ok().filter(|count| *count > 0))
 }

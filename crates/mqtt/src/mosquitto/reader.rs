@@ -19,6 +19,7 @@ pub(super) fn read(path: &Path) -> Result<MosquittoConf, StartError> {
     reader.conf.path = path.to_owned();
     reader.read_file(path)?;
     reader.check_bridges();
+    reader.complete_bridges();
     reader.translate_listeners();
     reader.translate_persistence();
     if reader.errors.is_empty() {
@@ -290,6 +291,12 @@ impl Reader {
             let is_duplicate = self.conf.bridges[..index].iter().any(|other| other.name == bridge.name);
             let problem = if is_duplicate { Some("another bridge has this name") } else { bridge.problem() };
             self.errors.extend(problem.map(|problem| format!("{}: {problem}", bridge.place)));
+        }
+    }
+
+    fn complete_bridges(&mut self) {
+        for bridge in &mut self.conf.bridges {
+            bridge.queue = self.conf.limits.queue;
         }
     }
 

@@ -117,9 +117,6 @@ fn other_reason(name: &str) -> Option<&'static str> {
         "start_type" => "a bridge always stays connected",
         "bridge_tcp_keepalive" | "bridge_tcp_user_timeout" => "keepalive_interval detects a dead connection",
         "pid_file" => "a listener writes no such file",
-        "max_queued_messages" | "max_queued_bytes" => {
-            "the queues of all absent clients share one budget: see --keep"
-        }
         "queue_qos0_messages" => "only QoS 1 and 2 messages are queued",
         "memory_limit" => "memory is limited for each queue, not for the process",
         "check_retain_source" => "a retained message stays when its publisher loses its rights",

@@ -110,6 +110,21 @@ async fn absent_clients_learn_that_the_bridge_is_connected_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn queue_of_a_bridge_is_limited_like_that_of_a_client() {
+    let (mut site, far) = (Site::new(), Far::start().await);
+    far.set_reachable(false);
+    let near =
+        site.listener_with(None, far.bridge(VERSIONS[0], "topic t out 1\nmax_queued_messages 3")).await;
+    let mut remote = Client::subscriber(&far.broker, clean("remote"), "t", Level1).await;
+    let mut local = Client::connect(&near, clean("local")).await;
+    for number in numbers(0..5) {
+        local.publish("t", number, Level1).await;
+    }
+    far.set_reachable(true);
+    assert_eq!((remote.rest().await, near.stats().lost), (numbers(0..3), 2));
+}
+
+#[tokio::test(start_paused = true)]
 async fn bridge_does_not_wait_for_the_acknowledgement_of_its_state() {
     let (near, mut far) = tokio::io::duplex(4096);
     let near = Mutex::new(Some(near));

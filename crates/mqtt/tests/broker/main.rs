@@ -12,6 +12,7 @@ mod import;
 mod limits;
 mod order;
 mod protocol;
+mod queues;
 mod recovery;
 mod retained;
 mod takeover;

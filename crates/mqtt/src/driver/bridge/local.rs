@@ -15,6 +15,7 @@ use crate::codec::{Frame, Version};
 use crate::driver::connection::{self, Registration};
 use crate::driver::shared::Shared;
 use crate::engine::ConnectionId;
+use crate::limits::Limits;
 use crate::mosquitto::bridge::BridgeConf;
 use crate::mosquitto::rule::Direction;
 
@@ -38,7 +39,9 @@ impl Local {
         connect: Connect,
     ) -> Result<Self, String> {
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
-        let registration = Arc::new(Registration::new(shared, policy, &format!("bridge {}", conf.name)));
+        let limits = Arc::new(Limits { queue: conf.queue, ..Limits::default() });
+        let address = format!("bridge {}", conf.name);
+        let registration = Arc::new(Registration::with_limits(shared, policy, &address, limits));
         let (served, user) = (registration.clone(), conf.name.as_str().into());
         shared.spawn_connection(async move { connection::run(&served, Box::new(far), Some(user)).await });
         let mut local = Self { shared: shared.clone(), wire: Wire::new(Box::new(near)), registration };
