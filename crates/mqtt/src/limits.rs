@@ -33,6 +33,8 @@ pub(crate) struct QueueLimits {
     pub(crate) messages_max: Option<usize>,
     /// The bytes of payloads at which no further message is queued.
     pub(crate) bytes_max: Option<usize>,
+    /// Whether QoS 0 messages wait too. They do so only in memory, because a replay could repeat them.
+    pub(crate) keeps_qos0: bool,
 }
 
 /// The number of clients that may be connected to one `listener` of a `mosquitto.conf`.

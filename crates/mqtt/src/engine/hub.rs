@@ -86,6 +86,19 @@ impl Hub {
         self.reassign(cx, removed);
     }
 
+    /// Drops and reports the QoS 0 messages that wait for an absent client, because its session leaves this listener.
+    pub(super) fn abandon_qos0(&mut self, cx: &mut Context, id: SessionId) {
+        let session = &mut self.sessions[id];
+        if !session.outbound.keeps_qos0() {
+            return;
+        }
+        let count = session.outbound.remove(|entry| entry.qos == QoS::Level0).len() as u64;
+        if count > 0 {
+            let cause = format_args!("{count} with QoS 0 were queued only in this listener's memory");
+            cx.report(Incident::Lost(count), &session.client_id, cause);
+        }
+    }
+
     /// Returns whether a session may add a subscription.
     pub(super) fn has_room(&self, id: SessionId, filter: &TopicFilter) -> bool {
         self.sessions[id].subscriptions.has_room(filter)
@@ -170,7 +183,9 @@ impl Hub {
             let session = &self.sessions[*id];
             let is_wanted = match origin {
                 Origin::Live(_) => {
-                    session.connection().is_some() || options.qos.min(message.qos) > QoS::Level0
+                    session.connection().is_some()
+                        || options.qos.min(message.qos) > QoS::Level0
+                        || session.outbound.keeps_qos0()
                 }
                 Origin::Replay(replay, checkpoint_ms) => {
                     session.outbound.slot_in(replay).is_some()

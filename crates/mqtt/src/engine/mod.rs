@@ -427,6 +427,10 @@ impl<U: Uplink> Engine<U> {
                 Fault::new(DisconnectReasonCode::ServerShuttingDown, "the listener is stopping"),
             );
         }
+        let hub = self.sessions.hub_mut();
+        for id in hub.select(|session| session.outbound.keeps_qos0()) {
+            hub.abandon_qos0(&mut self.cx, id);
+        }
         self.announce();
     }
 }

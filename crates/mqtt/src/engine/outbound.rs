@@ -181,7 +181,9 @@ impl Outbound {
     pub(super) fn on_disconnected(&mut self) -> Vec<Entry> {
         self.flights.rewind();
         self.leave_replay();
-        let removed = self.remove(|entry| entry.qos == QoS::Level0 || job_of(entry).is_some());
+        let keeps_qos0 = self.keeps_qos0();
+        let removed =
+            self.remove(|entry| (entry.qos == QoS::Level0 && !keeps_qos0) || job_of(entry).is_some());
         if let Some(quota) = &mut self.quota {
             quota.on_disconnected(&self.queue);
         }
@@ -235,6 +237,11 @@ impl Outbound {
             client,
             format_args!("{count} waited for a client that reads too slowly"),
         );
+    }
+
+    /// Returns whether QoS 0 messages wait for an absent client.
+    pub(super) fn keeps_qos0(&self) -> bool {
+        self.progress.is_some() && self.quota.as_ref().is_some_and(|quota| quota.keeps_qos0())
     }
 
     pub(super) fn progress(&self) -> Option<&SessionPosition> {

@@ -66,6 +66,10 @@ impl QueueQuota {
         }
     }
 
+    pub(super) const fn keeps_qos0(&self) -> bool {
+        self.limits.keeps_qos0
+    }
+
     pub(super) fn has_dropped(&self) -> bool {
         !self.dropped.is_empty()
     }

@@ -92,6 +92,7 @@ pub(super) fn set_global(conf: &mut MosquittoConf, name: &str, value: Value<'_>)
         "max_queued_bytes" => limits.queue.bytes_max = count(value)?,
         "max_queued_messages" => limits.queue.messages_max = count(value)?,
         "persistent_client_expiration" => limits.expiry_max_s = expiration_s(value)?,
+        "queue_qos0_messages" => limits.queue.keeps_qos0 = switch(value)?,
         "retain_available" => limits.allows_retain = switch(value)?,
         "sys_interval" => conf.sys_interval_s = Some(number(value)?),
         "upgrade_outgoing_qos" => conf.rules.upgrades_qos = switch(value)?,

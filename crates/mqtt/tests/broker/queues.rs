@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use mqtt_proto::QoS::{self, Level1, Level2};
+use mqtt_proto::QoS::{self, Level0, Level1, Level2};
 use peerchannel::store::SimulatedDisk;
 use tokio::time::sleep;
 
@@ -84,4 +84,21 @@ async fn dropped_messages_do_not_return_at_another_listener() {
     let mut reader = Client::resume(&second, "reader").await;
     publish(&second, 20..22, Level1).await;
     assert_eq!(reader.rest().await, numbers(20..22));
+}
+
+#[tokio::test(start_paused = true)]
+async fn qos0_messages_wait_for_an_absent_client_on_request() {
+    for (directives, expected, lost) in [
+        ("queue_qos0_messages false", 3..6, 0),
+        ("queue_qos0_messages true", 0..9, 0),
+        ("queue_qos0_messages true\nmax_queued_messages 4", 0..4, 5),
+    ] {
+        let listener = Site::new().listener_with(None, configured(directives)).await;
+        subscribe_and_leave(&listener).await;
+        publish(&listener, 0..3, Level0).await;
+        publish(&listener, 3..6, Level1).await;
+        publish(&listener, 6..9, Level0).await;
+        let texts = Client::resume(&listener, "reader").await.rest().await;
+        assert_eq!((texts, listener.stats().lost), (numbers(expected), lost), "{directives}");
+    }
 }
