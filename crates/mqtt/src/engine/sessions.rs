@@ -425,6 +425,7 @@ impl Sessions {
         let connection = self.hub[id].connection();
         self.take_will(cx, id);
         self.hub.disconnect(cx, id);
+        self.hub.abandon_qos0(cx, id);
         self.hub.remove(cx, id);
         connection.map(|connection| (connection, TAKEN_OVER))
     }

@@ -102,3 +102,15 @@ async fn qos0_messages_wait_for_an_absent_client_on_request() {
         assert_eq!((texts, listener.stats().lost), (numbers(expected), lost), "{directives}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn qos0_messages_that_a_moving_session_leaves_behind_are_counted() {
+    let (mut site, options) = (Site::new(), configured("queue_qos0_messages true"));
+    let first = site.listener_with(None, options.clone()).await;
+    let second = site.listener_with(None, options).await;
+    subscribe_and_leave(&first).await;
+    publish(&first, 0..3, Level0).await;
+    publish(&first, 3..5, Level1).await;
+    let texts = Client::resume(&second, "reader").await.rest().await;
+    assert_eq!((texts, first.stats().lost), (numbers(3..5), 3));
+}
