@@ -25,6 +25,8 @@ pub(crate) struct Limits {
     /// The bytes of unacknowledged messages at which no further one is sent.
     pub(crate) inflight_bytes_max: Option<usize>,
     pub(crate) queue: QueueLimits,
+    /// Whether a client of MQTT 3 gets a message once for each subscription that matches it.
+    pub(crate) sends_duplicates: bool,
 }
 
 /// What a session queues while its client is absent.
@@ -61,6 +63,7 @@ impl Default for Limits {
             inflight_max: None,
             inflight_bytes_max: None,
             queue: QueueLimits::default(),
+            sends_duplicates: false,
         }
     }
 }

@@ -214,7 +214,10 @@ impl Hub {
                 subscription_ids: options().filter_map(|options| options.id).collect(),
                 cost,
             };
-            self.enqueue(cx, id, entry, matches!(origin, Origin::Live(_)));
+            let is_queued = self.enqueue(cx, id, entry, matches!(origin, Origin::Live(_)));
+            if is_queued && self.sessions[id].gets_duplicates && message.recipient.is_none() {
+                self.enqueue_duplicates(cx, message, group);
+            }
             let session = &self.sessions[id];
             if session.connection().is_some() && session.outbound.queue().is_congested(cx.now.ms) {
                 congested = Some(id);
@@ -224,6 +227,21 @@ impl Hub {
         }
         self.matches = matches;
         congested.filter(|_| !has_taker)
+    }
+
+    /// Queues a copy for each of one session's subscriptions, except for that with the highest QoS, which has its own.
+    fn enqueue_duplicates(
+        &mut self,
+        cx: &mut Context,
+        message: &Arc<Message>,
+        matches: &[(SessionId, Options)],
+    ) {
+        let served = (0..matches.len()).max_by_key(|index| matches[*index].1.qos);
+        for (index, (id, options)) in matches.iter().enumerate() {
+            if Some(index) != served {
+                self.enqueue(cx, *id, single_entry(message, Source::Duplicate, *options), true);
+            }
+        }
     }
 
     /// Queues a retained message for a new subscription.
@@ -285,7 +303,8 @@ impl Hub {
         self.shares.unassign(job);
     }
 
-    fn enqueue(&mut self, cx: &mut Context, id: SessionId, entry: Entry, is_live: bool) {
+    /// Returns whether the entry is in the queue now.
+    fn enqueue(&mut self, cx: &mut Context, id: SessionId, entry: Entry, is_live: bool) -> bool {
         let (limit, job) = (self.queue_limit(), job_of(&entry));
         self.queued_bytes += ENTRY_BYTES + entry.cost as usize;
         let session = &mut self.sessions[id];
@@ -313,6 +332,7 @@ impl Hub {
             }
             _ => {}
         }
+        matches!(offer, Offer::First | Offer::Queued)
     }
 
     pub(super) fn next_overflowed(&mut self) -> Option<ConnectionId> {

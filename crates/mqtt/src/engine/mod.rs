@@ -332,7 +332,10 @@ impl<U: Uplink> Engine<U> {
         tracing::debug!(client = ?connect.client_id, user = ?login.user(), "an MQTT client connected");
         let policy = self.connections.get(id).policy;
         let (session, is_present) = self.sessions.connect(&mut self.cx, id, *connect, (policy, login));
-        self.sessions.hub_mut()[session].outbound.on_connected(limits.queue, self.cx.now.wall_ms);
+        let state = &mut self.sessions.hub_mut()[session];
+        state.outbound.on_connected(limits.queue, self.cx.now.wall_ms);
+        state.gets_duplicates =
+            limits.sends_duplicates && self.connections.get(id).peer.version == Version::V3;
         self.connections.accept(&mut self.cx, id, session);
         connack.session_present = is_present;
         self.connections.get(id).send(connack);

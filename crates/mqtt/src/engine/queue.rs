@@ -28,6 +28,8 @@ pub(super) const ENTRY_BYTES: usize = size_of::<Entry>();
 pub(super) enum Source {
     /// It matched a subscription, after the checkpoint in this slot was taken.
     Routed(Slot),
+    /// It matched a further subscription. No replay makes up for such a copy.
+    Duplicate,
     /// It is retained, and the client has just subscribed.
     Retained,
     /// It is a job of a shared subscription.

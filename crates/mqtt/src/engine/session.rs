@@ -114,6 +114,8 @@ pub(super) struct Session {
     pub(super) will: Option<Box<Will>>,
     /// Whether the mesh has, or is about to have, a record of this session.
     pub(super) is_recorded: bool,
+    /// Whether the client gets a message once for each subscription that matches it.
+    pub(super) gets_duplicates: bool,
     pub(super) subscriptions: Subscriptions,
     pub(super) outbound: Outbound,
     pub(super) inbound: Inbound,
@@ -137,6 +139,7 @@ impl Session {
             expiry_s,
             will: None,
             is_recorded: false,
+            gets_duplicates: false,
             subscriptions: Subscriptions::default(),
             outbound,
             inbound: Inbound { pids: BTreeSet::new(), count },

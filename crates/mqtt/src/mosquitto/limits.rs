@@ -77,6 +77,7 @@ impl EmptyIds {
 pub(super) fn set_global(conf: &mut MosquittoConf, name: &str, value: Value<'_>) -> Result<bool, Objection> {
     let limits = &mut conf.limits;
     match name {
+        "allow_duplicate_messages" => limits.sends_duplicates = switch(value)?,
         "global_max_clients" => conf.sessions_max = count(value)?,
         "global_max_connections" => limits.clients_max = count(value)?,
         "max_inflight_bytes" => limits.inflight_bytes_max = Some(number(value)?).filter(|bytes| *bytes > 0),

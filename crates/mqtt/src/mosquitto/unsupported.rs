@@ -23,7 +23,6 @@ const WITHOUT_EFFECT: &[&str] = &[
 
 /// Values that describe what a listener does anyway.
 const AS_USUAL: &[(&str, &str)] = &[
-    ("allow_duplicate_messages", "false"),
     ("bridge_require_ocsp", "false"),
     ("check_retain_source", "false"),
     ("enable_control_api", "false"),
@@ -118,7 +117,6 @@ fn other_reason(name: &str) -> Option<&'static str> {
         "pid_file" => "a listener writes no such file",
         "memory_limit" => "memory is limited for each queue, not for the process",
         "check_retain_source" => "a retained message stays when its publisher loses its rights",
-        "allow_duplicate_messages" => "a client with overlapping subscriptions gets a message once",
         "tls_version" => "only TLS 1.2 and 1.3 are supported",
         "dhparamfile" => "key exchange uses elliptic curves",
         "disable_client_cert_date_checks" => "an expired client certificate is always refused",

@@ -53,6 +53,26 @@ async fn client_without_flow_control_gets_as_many_messages_at_a_time_as_configur
 }
 
 #[tokio::test(start_paused = true)]
+async fn client_of_mqtt_3_gets_a_message_for_each_subscription_on_request() {
+    for (directives, expected) in [("", &[2][..]), ("allow_duplicate_messages true", &[2, 0, 1])] {
+        let listener = listener(directives).await;
+        let mut old = Client::open(&listener);
+        // A SUBSCRIBE to `t` with QoS 0, to `#` with QoS 1, and to `+` with QoS 2.
+        old.send_bytes(&[&connect_v3(0)[..], b"\x82\x0e\0\x01\0\x01t\0\0\x01#\x01\0\x01+\x02"].concat())
+            .await;
+        let mut new = Client::subscriber(&listener, clean("new"), "t", Level1).await;
+        new.subscribe("#", SubscriptionOptions::new(Level1)).await;
+        wait(1).await;
+        new.publish("t", "x", Level2).await;
+        assert_eq!(new.rest().await, ["x"]);
+        old.send_bytes(b"\xe0\0").await;
+        let bytes = old.bytes().await;
+        let headers = bytes.windows(5).filter(|window| window.ends_with(b"\0\x01t"));
+        assert_eq!(Vec::from_iter(headers.map(|header| (header[0] >> 1) & 3)), expected, "{directives}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn keep_alive_is_lowered_or_refused() {
     let listener = listener("max_keepalive 10").await;
     let (mut client, connack) = Client::try_connect(&listener, clean("new")).await;
