@@ -8,7 +8,7 @@ use super::connections::Connections;
 use super::context::Context;
 use super::sessions::Sessions;
 use super::status::Status;
-use crate::record::Run;
+use crate::record::{ClientKey, Run};
 
 /// A bridge's view of the engine.
 pub(crate) struct Bridges<'a> {
@@ -55,6 +55,12 @@ impl Bridges<'_> {
             self.sessions.unsubscribe(self.cx, session, &filter);
         }
         self.sessions.save(self.cx, session);
+    }
+
+    /// Returns whether a lazy bridge should connect: `count` messages wait in its session, or it has none here.
+    pub(crate) fn has_backlog(&self, client_id: &str, count: usize) -> bool {
+        let hub = self.sessions.hub();
+        hub.find(ClientKey::of(client_id)).is_none_or(|id| hub[id].outbound.has_backlog(count))
     }
 
     /// Forgets the QoS 2 exchanges that the other broker began, because it has lost its session and reuses their ids.

@@ -239,6 +239,14 @@ impl Outbound {
         );
     }
 
+    /// Returns whether `count` messages wait or may wait in the mesh, or the queue takes no further one.
+    pub(super) fn has_backlog(&self, count: usize) -> bool {
+        self.queue.len() >= count
+            || !self.queue.is_short()
+            || self.progress.as_ref().is_some_and(|progress| progress.is_behind())
+            || self.quota.as_ref().is_some_and(|quota| quota.is_used_up())
+    }
+
     /// Returns whether QoS 0 messages wait for an absent client.
     pub(super) fn keeps_qos0(&self) -> bool {
         self.progress.is_some() && self.quota.as_ref().is_some_and(|quota| quota.keeps_qos0())

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mqtt_proto::TopicName;
 
-use super::rule::Rule;
+use super::rule::{Direction, Rule};
 use super::{Objection, Value, limits};
 use crate::codec::Version;
 use crate::limits::QueueLimits;
@@ -39,6 +39,11 @@ pub(crate) struct BridgeConf {
     pub(crate) keep_alive_s: u16,
     /// The first and the longest delay before a new attempt.
     pub(crate) restart: (Duration, Duration),
+    pub(crate) start_type: StartType,
+    /// The time without a message after which a lazy bridge disconnects.
+    pub(crate) idle_timeout: Duration,
+    /// The number of queued messages at which a lazy bridge connects again.
+    pub(crate) threshold: usize,
     pub(crate) is_round_robin: bool,
     pub(crate) tries_private: bool,
     pub(crate) unsubscribes: bool,
@@ -47,8 +52,19 @@ pub(crate) struct BridgeConf {
     pub(crate) notifies_only_locally: bool,
     pub(crate) notification_topic: Option<TopicName>,
     pub(crate) tls: TlsConf,
-    /// The limits of its local session, which are those of the clients.
+    /// The limits of its local session, which are those of the clients. A lazy bridge also queues QoS 0 messages.
     pub(crate) queue: QueueLimits,
+}
+
+/// When a bridge connects again. Each kind connects at the start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StartType {
+    /// After its `restart_timeout`.
+    Automatic,
+    /// Once enough messages wait. It also disconnects when it is idle.
+    Lazy,
+    /// Never.
+    Once,
 }
 
 #[derive(Clone)]
@@ -101,6 +117,9 @@ impl BridgeConf {
             session_expiry_s: None,
             keep_alive_s: 60,
             restart: (Duration::from_secs(5), Duration::from_secs(30)),
+            start_type: StartType::Automatic,
+            idle_timeout: Duration::from_mins(1),
+            threshold: 10,
             is_round_robin: false,
             tries_private: true,
             unsubscribes: true,
@@ -147,6 +166,16 @@ impl BridgeConf {
                 let cap = value.rest().number().unwrap_or(base).max(base);
                 self.restart = (Duration::from_secs(base.into()), Duration::from_secs(cap.into()));
             }
+            "start_type" => match value.word() {
+                "automatic" => self.start_type = StartType::Automatic,
+                "lazy" => self.start_type = StartType::Lazy,
+                "once" => self.start_type = StartType::Once,
+                _ => return Err(Objection::warning("ignored, because it is not automatic, lazy or once")),
+            },
+            "idle_timeout" => {
+                self.idle_timeout = Duration::from_secs(limits::number::<u32>(value)?.max(1).into())
+            }
+            "threshold" => self.threshold = limits::number::<usize>(value)?.max(1),
             "round_robin" => self.is_round_robin = value.switch()?,
             "try_private" => self.tries_private = value.switch()?,
             "bridge_attempt_unsubscribe" => self.unsubscribes = value.switch()?,
@@ -173,6 +202,12 @@ impl BridgeConf {
             _ => return Ok(false),
         }
         Ok(true)
+    }
+
+    /// Returns whether messages wait for the other broker while the bridge is down.
+    pub(super) fn has_queue(&self) -> bool {
+        !self.is_locally_clean.unwrap_or(self.is_clean)
+            && self.rules.iter().any(|rule| rule.applies(Direction::Out))
     }
 
     /// Returns why the complete settings are unusable.

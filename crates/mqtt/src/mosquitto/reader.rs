@@ -3,7 +3,7 @@
 use std::path::{MAIN_SEPARATOR_STR, Path, PathBuf};
 use std::sync::Arc;
 
-use super::bridge::BridgeConf;
+use super::bridge::{BridgeConf, StartType};
 use super::limits::{self, EmptyIds, ListenerLimits};
 use super::listener::{Addresses, Listener, Security};
 use super::plugin::{Plugins, Scope};
@@ -296,7 +296,13 @@ impl Reader {
 
     fn complete_bridges(&mut self) {
         for bridge in &mut self.conf.bridges {
+            if bridge.start_type == StartType::Lazy && !bridge.has_queue() {
+                bridge.start_type = StartType::Automatic;
+                let text = "start_type lazy is ignored, because the bridge queues nothing and would never connect again";
+                self.conf.warnings.push(format!("{}: {text}", bridge.place));
+            }
             bridge.queue = self.conf.limits.queue;
+            bridge.queue.keeps_qos0 |= bridge.start_type == StartType::Lazy;
         }
     }
 

@@ -177,7 +177,7 @@ fn persistence_and_size_limits_are_carried_over() {
 #[test]
 fn directive_that_is_left_out_is_named_without_its_value() {
     let conf = read(
-        "max_qos 2\nautosave_interval 5\nmax_qos 3\nconnection far\nstart_type lazy\naddress far\ntopic # both\n\
+        "max_qos 2\nautosave_interval 5\nmax_qos 3\nconnection far\nstart_type manual\naddress far\ntopic # both\n\
          remote_username ann\nremote_password secret",
     );
     let [qos, bridge] = conf.warnings() else { unreachable!("{conf:?}") };

@@ -30,7 +30,6 @@ const AS_USUAL: &[(&str, &str)] = &[
     ("log_timestamp", "true"),
     ("memory_limit", "0"),
     ("proxy_protocol_v2_require_tls", "false"),
-    ("start_type", "automatic"),
     ("tls_keyform", "pem"),
     ("use_subject_as_username", "false"),
     ("use_username_as_clientid", "false"),
@@ -112,7 +111,7 @@ fn other_reason(name: &str) -> Option<&'static str> {
         | "log_timestamp_format"
         | "log_type"
         | "connection_messages" => "the log goes to stderr, and --log sets its level",
-        "start_type" => "a bridge always stays connected",
+        "start_type" => "it needs a connection line before it",
         "bridge_tcp_keepalive" | "bridge_tcp_user_timeout" => "keepalive_interval detects a dead connection",
         "pid_file" => "a listener writes no such file",
         "memory_limit" => "memory is limited for each queue, not for the process",

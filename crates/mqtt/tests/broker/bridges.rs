@@ -125,6 +125,55 @@ async fn queue_of_a_bridge_is_limited_like_that_of_a_client() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn bridge_that_starts_once_does_not_connect_again() {
+    let (mut site, far) = (Site::new(), Far::start().await);
+    let near = site.listener_with(None, far.bridge(VERSIONS[0], "topic t\nstart_type once")).await;
+    assert_eq!(near.stats().bridges, 1);
+    far.set_reachable(false);
+    far.set_reachable(true);
+    wait(60).await;
+    assert_eq!(near.stats().bridges, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lazy_bridge_is_connected_only_while_it_has_messages() {
+    for (qos, directives) in
+        [(Level0, "threshold 3"), (Level2, "threshold 3"), (Level1, "max_queued_messages 3")]
+    {
+        let (mut site, far) = (Site::new(), Far::start().await);
+        let rules =
+            format!("topic t out 2\nkeepalive_interval 5\nstart_type lazy\nidle_timeout 30\n{directives}");
+        let near = site.listener_with(None, far.bridge(VERSIONS[0], &rules)).await;
+        let mut remote = Client::subscriber(&far.broker, clean("remote"), "t", Level1).await;
+        let mut local = Client::connect(&near, clean("local")).await;
+        for _ in 0..2 {
+            wait(15).await;
+            local.publish("t", "early", qos).await;
+            assert_eq!(remote.rest().await, ["early"]);
+            wait(15).await;
+            assert_eq!(near.stats().bridges, 1);
+            wait(10).await;
+            local.publish("t", "0", qos).await;
+            local.publish("t", "1", qos).await;
+            assert_eq!((remote.rest().await.len(), near.stats().bridges), (0, 0));
+            local.publish("t", "2", qos).await;
+            assert_eq!(remote.rest().await, numbers(0..3), "{qos:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lazy_bridge_without_a_queue_stays_connected() {
+    for rules in ["topic t in", "topic t out\ncleansession true"] {
+        let (mut site, far) = (Site::new(), Far::start().await);
+        let near =
+            site.listener_with(None, far.bridge(VERSIONS[0], &format!("start_type lazy\n{rules}"))).await;
+        wait(100).await;
+        assert_eq!((near.stats().bridges, far.broker.stats().connects), (1, 1), "{rules}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn bridge_does_not_wait_for_the_acknowledgement_of_its_state() {
     let (near, mut far) = tokio::io::duplex(4096);
     let near = Mutex::new(Some(near));

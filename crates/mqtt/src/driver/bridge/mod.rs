@@ -25,16 +25,16 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub(super) use self::dial::check;
 use self::local::Local;
-use self::relay::Relay;
+use self::relay::{Ending, Relay};
 use self::remote::{HandshakeError, Remote};
 use super::shared::Shared;
 use crate::auth::PolicyId;
 use crate::codec::Version;
-use crate::mosquitto::bridge::BridgeConf;
+use crate::mosquitto::bridge::{BridgeConf, StartType};
 use crate::options::{BrokerOptions, Dialer};
 use crate::record::BridgeRecord;
 
-/// Interval at which a listener checks whether it is its turn.
+/// Interval at which a listener checks whether it is its turn, and whether a lazy bridge is needed.
 const TURN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The longest time for a connection and its CONNACK.
@@ -187,14 +187,21 @@ impl Bridge {
                     if !std::mem::take(&mut last_problem).is_empty() {
                         tracing::warn!(bridge, address, "an MQTT bridge is connected again");
                     }
-                    let problem = tokio::select! {
+                    let ending = tokio::select! {
                         biased;
-                        problem = relay.run() => problem,
-                        () = self.first_address_returned(index) => "its first address is reachable again".to_owned(),
+                        ending = relay.run() => ending,
+                        () = self.first_address_returned(index) => {
+                            Ending::Failed("its first address is reachable again".to_owned())
+                        }
                     };
                     if began.elapsed() >= STABLE_AFTER {
                         delay = self.conf.restart.0;
                     }
+                    let Ending::Failed(problem) = ending else {
+                        tracing::debug!(bridge, address, "a lazy MQTT bridge is idle");
+                        self.await_backlog(names).await;
+                        continue;
+                    };
                     index = if self.conf.is_round_robin { index + 1 } else { 0 };
                     problem
                 }
@@ -208,6 +215,10 @@ impl Bridge {
                     "there is no answer".to_owned()
                 }
             };
+            if self.conf.start_type == StartType::Once {
+                tracing::warn!(bridge, address, "an MQTT bridge with start_type once stays down: {problem}");
+                return std::future::pending().await;
+            }
             if problem != last_problem {
                 tracing::warn!(bridge, address, "an MQTT bridge is down, and will try again: {problem}");
                 last_problem = problem;
@@ -216,6 +227,16 @@ impl Bridge {
             if index == 0 || self.conf.is_round_robin {
                 sleep(delay).await;
                 delay = self.conf.restart.1.min(2 * delay);
+            }
+        }
+    }
+
+    /// Waits until a lazy bridge has enough messages to connect again.
+    async fn await_backlog(&self, names: &Names) {
+        loop {
+            sleep(TURN_INTERVAL).await;
+            if self.shared.with(|engine| engine.bridges().has_backlog(&names.local_id, self.conf.threshold)) {
+                return;
             }
         }
     }

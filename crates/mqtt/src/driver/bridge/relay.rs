@@ -3,17 +3,19 @@
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Buf as _;
 use mqtt_proto::v5::{
     Connack, Packet, Puback, Publish, RetainHandling, Subscribe, SubscriptionOptions, Unsubscribe,
 };
 use mqtt_proto::{Pid, QoS, QosPid, TopicFilter, TopicName};
-use tokio::time::sleep_until;
+use tokio::time::{Instant, sleep_until};
 
 use super::local::{self, Local};
 use super::remote::{Received, Remote, SendError};
-use crate::mosquitto::bridge::BridgeConf;
+use super::wire::Wire;
+use crate::mosquitto::bridge::{BridgeConf, StartType};
 use crate::mosquitto::rule::{self, Direction, Rule};
 
 /// Unsent bytes for one side at which the other side is no longer read.
@@ -35,6 +37,16 @@ pub(super) struct Relay {
     subscribing: BTreeMap<Pid, TopicFilter>,
     /// Whether the next local message waits, because a request has its packet identifier.
     is_blocked: bool,
+    /// `None` unless the bridge is lazy.
+    idle_timeout: Option<Duration>,
+    /// When the last packet other than a ping has arrived from either side.
+    active_at: Instant,
+}
+
+/// Why a relay has ended.
+pub(super) enum Ending {
+    Idle,
+    Failed(String),
 }
 
 impl Relay {
@@ -64,6 +76,8 @@ impl Relay {
             remote_state: None,
             subscribing: BTreeMap::new(),
             is_blocked: false,
+            idle_timeout: (conf.start_type == StartType::Lazy).then_some(conf.idle_timeout),
+            active_at: Instant::now(),
         };
         relay.local.subscribe(conf, qos_max, RetainHandling::SendAtSubscribe);
         // Sessions count up from 1, so these identifiers are rarely in use.
@@ -107,18 +121,29 @@ impl Relay {
         self.send(message.into())
     }
 
-    /// Runs until a connection fails, and returns why.
-    pub(super) async fn run(mut self) -> String {
+    /// Runs until a connection fails, or a lazy bridge is idle.
+    pub(super) async fn run(mut self) -> Ending {
         loop {
             if let Err(problem) = self.step().await {
-                return problem;
+                return Ending::Failed(problem);
+            }
+            if self.idle_deadline().is_some_and(|deadline| deadline <= Instant::now()) {
+                return Ending::Idle;
             }
             tokio::task::coop::consume_budget().await;
         }
     }
 
+    /// Returns when a lazy bridge disconnects. It does not while a packet is on its way through.
+    fn idle_deadline(&self) -> Option<Instant> {
+        let timeout = self.idle_timeout?;
+        let is_empty = |wire: &Wire| wire.input.is_empty() && wire.output.is_empty();
+        (is_empty(&self.local.wire) && is_empty(&self.remote.wire)).then(|| self.active_at + timeout)
+    }
+
     async fn step(&mut self) -> Result<(), String> {
         while let Some(received) = self.remote.receive()? {
+            self.active_at = Instant::now();
             match received {
                 Received::Packet(packet) => self.on_remote(packet)?,
                 Received::Dropped { topic, problem } => {
@@ -130,6 +155,7 @@ impl Relay {
         while !self.is_blocked
             && let Some((packet, len)) = self.local.peek()?
         {
+            self.active_at = Instant::now();
             self.on_local(packet)?;
             if !self.is_blocked {
                 self.local.wire.input.advance(len);
@@ -138,6 +164,7 @@ impl Relay {
         let reads_local = !self.is_blocked && self.remote.wire.output.len() < OUTPUT_MAX;
         let reads_remote = self.local.wire.output.len() < OUTPUT_MAX;
         let deadline = self.remote.deadline();
+        let idle_deadline = self.idle_deadline();
         let progress = poll_fn(|cx| {
             let remote = self.remote.wire.poll(cx, reads_remote).map_err(|error| match error.kind() {
                 std::io::ErrorKind::UnexpectedEof => "the other broker has closed the connection".to_owned(),
@@ -146,16 +173,11 @@ impl Relay {
             let local = self.local.wire.poll(cx, reads_local).map_err(|_| local::CLOSED.to_owned())?;
             if remote.is_ready() || local.is_ready() { Poll::Ready(Ok(())) } else { Poll::Pending }
         });
-        let timer = async {
-            match deadline {
-                Some(deadline) => sleep_until(deadline).await,
-                None => std::future::pending().await,
-            }
-        };
         tokio::select! {
             biased;
-            () = timer => self.remote.on_timeout(reads_remote),
+            () = wait_until(deadline) => self.remote.on_timeout(reads_remote),
             result = progress => result,
+            () = wait_until(idle_deadline) => Ok(()),
         }
     }
 
@@ -278,6 +300,13 @@ impl Relay {
     fn report_loss(&self, cause: std::fmt::Arguments<'_>) {
         let cause = format!("the bridge {:?} cannot pass on a message: {cause}", self.name);
         self.local.shared.with(|engine| engine.on_loss(1, &cause));
+    }
+}
+
+async fn wait_until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => std::future::pending().await,
     }
 }
 
