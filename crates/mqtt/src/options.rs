@@ -50,6 +50,7 @@ pub(crate) struct Policy {
     pub(crate) files: Files,
     pub(crate) allows_anonymous: bool,
     pub(crate) certificates: ClientCertificates,
+    pub(crate) certificate_dates: CertificateDates,
     pub(crate) allows_x509v1: bool,
     pub(crate) requires_tls13: bool,
     /// Whether each connection begins with a header of the PROXY protocol.
@@ -67,6 +68,15 @@ pub(crate) enum ClientCertificates {
     Required,
     /// A client needs one, and then logs in as at any other endpoint.
     RequiredBesideLogin,
+}
+
+/// Whether a client's certificate must be current.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum CertificateDates {
+    #[default]
+    Checked,
+    /// Its chain is checked for the nearest time at which the certificate itself is valid.
+    Ignored,
 }
 
 /// The files that a listener reads again when they change.

@@ -94,7 +94,7 @@ fn verifier(
     }
     let others = builder.build().map_err(invalid(crl_path.unwrap_or(path)))?;
     let trust = policy.allows_x509v1.then_some(Trust { authorities, crls });
-    Ok(Arc::new(Verifier::new(others, trust, algorithms)))
+    Ok(Arc::new(Verifier::new(others, trust, policy.certificate_dates, algorithms)))
 }
 
 pub(super) fn parse(path: &Path) -> Result<X509File, StartError> {
@@ -205,6 +205,48 @@ mod tests {
                 let error = handshake(is_allowed, client, version).await.unwrap_err();
                 assert!(error.contains(expected), "{client:?}: {error}");
             }
+        }
+    }
+
+    /// Returns whether a listener with these lines accepts a certificate.
+    fn accepts(lines: &str, certificate: CertificateDer<'static>) -> bool {
+        let (chain, key) = (fixture("valid.crt"), fixture("device.key"));
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = format!(
+            "listener 1\nallow_anonymous true\ncertfile {}\nkeyfile {}\nrequire_certificate true\n{lines}",
+            chain.display(),
+            key.display()
+        );
+        std::fs::write(&file, text).unwrap();
+        let conf = crate::MosquittoConf::read(&file).unwrap();
+        let tls = Tls::load(&conf.endpoints[0].1).unwrap().unwrap();
+        tls.accepts(&ClientChain { certificates: vec![certificate], user: None })
+    }
+
+    #[test]
+    fn dates_of_a_client_certificate_are_ignored_on_request() {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, params.self_signed(&key).unwrap().pem()).unwrap();
+        let issuer = rcgen::Issuer::new(params, key);
+        let trusted = format!("cafile {}", file.path().display());
+        let other =
+            format!("cafile {}\ncrlfile {}", fixture("ca.crt").display(), fixture("crl.pem").display());
+        let ignoring = |lines: &str| format!("{lines}\ndisable_client_cert_date_checks true");
+        for year in [2001, 2201] {
+            let mut params = rcgen::CertificateParams::new(["device".to_owned()]).unwrap();
+            params.not_before = rcgen::date_time_ymd(year, 1, 1);
+            params.not_after = rcgen::date_time_ymd(year, 2, 1);
+            let certificate = params.signed_by(&rcgen::KeyPair::generate().unwrap(), &issuer).unwrap();
+            assert!(!accepts(&trusted, certificate.der().clone()));
+            assert!(accepts(&ignoring(&trusted), certificate.der().clone()));
+            assert!(!accepts(&ignoring(&other), certificate.der().clone()));
+        }
+        for (name, expected) in [("expired.crt", true), ("revoked.crt", false), ("forged.crt", false)] {
+            let certificate = parse(&fixture(name)).unwrap().certificates().next().unwrap().to_vec();
+            assert_eq!(accepts(&ignoring(&other), certificate.into()), expected, "{name}");
         }
     }
 

@@ -5,6 +5,7 @@
 //! itself. `x509-parser` reads them, and `webpki` checks the signatures.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
@@ -17,6 +18,8 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 use webpki::RawPublicKeyEntity;
 use x509_parser::prelude::{X509Certificate, X509Version};
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
+
+use crate::options::CertificateDates;
 
 /// What a certificate of version 1 is checked against.
 #[derive(Debug)]
@@ -31,6 +34,7 @@ pub(super) struct Verifier {
     others: Arc<dyn ClientCertVerifier>,
     /// `None` if version 1 is refused.
     trust: Option<Trust>,
+    dates: CertificateDates,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -38,9 +42,10 @@ impl Verifier {
     pub(super) fn new(
         others: Arc<dyn ClientCertVerifier>,
         trust: Option<Trust>,
+        dates: CertificateDates,
         algorithms: WebPkiSupportedAlgorithms,
     ) -> Self {
-        Self { others, trust, algorithms }
+        Self { others, trust, dates, algorithms }
     }
 
     fn verify(&self, certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), Error> {
@@ -111,6 +116,10 @@ impl ClientCertVerifier for Verifier {
         issuers: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        let now = match self.dates {
+            CertificateDates::Checked => now,
+            CertificateDates::Ignored => nearest_valid_time(own, now).unwrap_or(now),
+        };
         let Some(certificate) = parse(own) else { return self.others.verify_client_cert(own, issuers, now) };
         self.verify(&certificate, now).map(|()| ClientCertVerified::assertion())
     }
@@ -180,6 +189,15 @@ pub(super) fn check_dates(certificate: &X509Certificate<'_>, now: UnixTime) -> R
         return Err(CertificateError::Expired.into());
     }
     Ok(())
+}
+
+/// Returns the time within a certificate's validity that is nearest to `now`.
+fn nearest_valid_time(der: &CertificateDer<'_>, now: UnixTime) -> Option<UnixTime> {
+    let (_, certificate) = parse_x509_certificate(der).ok()?;
+    let validity = certificate.validity();
+    let now = i64::try_from(now.as_secs()).ok()?;
+    let seconds = now.max(validity.not_before.timestamp()).min(validity.not_after.timestamp());
+    Some(UnixTime::since_unix_epoch(Duration::from_secs(seconds.try_into().ok()?)))
 }
 
 /// Returns a certificate if it is of version 1.

@@ -110,7 +110,7 @@ pub(super) fn number<T: std::str::FromStr>(value: Value<'_>) -> Result<T, Object
     value.number().map_err(|_| ignored("a number in its range"))
 }
 
-fn switch(value: Value<'_>) -> Result<bool, Objection> {
+pub(super) fn switch(value: Value<'_>) -> Result<bool, Objection> {
     value.switch().map_err(|_| ignored("true or false"))
 }
 

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 
 use peerchannel::options::parse_address;
 
-use super::limits::{EmptyIds, ListenerLimits};
+use super::limits::{self, EmptyIds, ListenerLimits};
 use super::plugin::{Kind, Plugin};
 use super::{Objection, Value};
-use crate::options::{ClientCertificates, Endpoint, Files, Policy, Scheme};
+use crate::options::{CertificateDates, ClientCertificates, Endpoint, Files, Policy, Scheme};
 
 /// MQTT's registered port.
 const DEFAULT_PORT: u16 = 1883;
@@ -105,6 +105,7 @@ pub(super) struct Listener {
     pub(super) empty_ids: EmptyIds,
     pub(super) limits: ListenerLimits,
     allows_anonymous: Option<bool>,
+    certificate_dates: CertificateDates,
     transport: Transport,
 }
 
@@ -143,6 +144,12 @@ impl Listener {
             }
             ("use_identity_as_username", _) => {
                 return Some(value.switch().map(|on| transport.names_user_by_certificate = on));
+            }
+            ("disable_client_cert_date_checks", _) => {
+                return Some(limits::switch(value).map(|on| {
+                    self.certificate_dates =
+                        if on { CertificateDates::Ignored } else { CertificateDates::Checked };
+                }));
             }
             ("listener_allow_anonymous", _) => {
                 return Some(value.switch().map(|on| self.allows_anonymous = Some(on)));
@@ -202,6 +209,7 @@ impl Listener {
             Some(transport.client_ca.clone().ok_or("require_certificate needs a cafile")?);
         policy.files.crl.clone_from(&transport.crl);
         policy.allows_x509v1 = true;
+        policy.certificate_dates = self.certificate_dates;
         policy.certificates = if transport.names_user_by_certificate {
             ClientCertificates::Required
         } else {

@@ -118,7 +118,6 @@ fn other_reason(name: &str) -> Option<&'static str> {
         "check_retain_source" => "a retained message stays when its publisher loses its rights",
         "tls_version" => "only TLS 1.2 and 1.3 are supported",
         "dhparamfile" => "key exchange uses elliptic curves",
-        "disable_client_cert_date_checks" => "an expired client certificate is always refused",
         "http_dir" | "enable_control_api" => "only MQTT is served",
         _ => return None,
     })
