@@ -67,6 +67,7 @@ impl Broker {
             let Bound { endpoints, sockets } = bind(&options)?;
             let mut tasks = JoinSet::new();
             let shared = driver::start(mesh, (&options, &endpoints), gates, &mut tasks).await?;
+            shared.with(|engine| engine.set_log_topics(options.conf.log.topics()));
             for (socket, scheme, policy) in sockets {
                 let id = policies.iter().position(|known| *known == policy).expect("each policy is listed");
                 tasks.spawn(driver::accept(shared.clone(), id, scheme, socket));

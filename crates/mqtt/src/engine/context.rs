@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use mqtt_proto::TopicFilter;
 
 use super::connection::ConnectionId;
+use super::log::Log;
 use super::sys::Traffic;
 use crate::record::Key;
 use crate::stats::BrokerStats;
@@ -71,6 +72,7 @@ pub(super) struct Context {
     pub(super) now: Now,
     pub(super) stats: BrokerStats,
     pub(super) traffic: Traffic,
+    pub(super) log: Log,
     effects: Vec<Effect>,
     /// The records to write in the open batch.
     unsaved: BTreeSet<Key>,
@@ -145,6 +147,7 @@ impl Context {
         if self.now.ms >= self.next_warning_ms[index] {
             self.next_warning_ms[index] = self.now.ms + WARNING_INTERVAL_MS;
             tracing::warn!(?client, total, "{what}: {cause}");
+            self.log.note_warning(self.now.wall_ms, format_args!("{what}: {cause} (client {client:?})"));
         } else {
             tracing::debug!(?client, total, "{what}: {cause}");
         }

@@ -80,6 +80,10 @@ impl Hub {
     /// Marks a session as disconnected, and passes its jobs to other members.
     pub(super) fn disconnect(&mut self, cx: &mut Context, id: SessionId) {
         let session = &mut self.sessions[id];
+        if session.connection().is_some() {
+            cx.log
+                .note_connection(cx.now.wall_ms, format_args!("client {:?} disconnected", session.client_id));
+        }
         session.presence = Presence::Disconnected(cx.now);
         let removed = session.outbound.on_disconnected();
         self.review_shares(cx, id);

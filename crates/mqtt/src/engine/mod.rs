@@ -22,6 +22,7 @@ mod batches;
 mod bridges;
 mod import;
 
+mod log;
 mod publisher;
 mod retained;
 mod status;
@@ -64,6 +65,7 @@ pub(crate) use self::holds::{Hold, HoldIndex, Needs};
 use self::hub::Origin;
 pub(crate) use self::hub::SessionId;
 use self::import::Import;
+pub(crate) use self::log::LogTopics;
 use self::progress::ReplayId;
 use self::publisher::Publisher;
 pub(crate) use self::publisher::{Accepted, MessageRules, Placement, Rejection, Uplink};
@@ -140,9 +142,17 @@ impl<U: Uplink> Engine<U> {
         self.cx.now = now;
     }
 
+    pub(crate) const fn set_log_topics(&mut self, topics: LogTopics) {
+        self.cx.log.topics = topics;
+    }
+
     /// Completes the work that the last calls have left, and passes on their effects.
     pub(crate) fn flush(&mut self, mut execute: impl FnMut(Effect)) {
         self.publisher.publish_wills(&mut self.cx, &mut self.sessions);
+        // A line that these or the following steps cause waits for the next call.
+        for message in self.cx.log.take_messages() {
+            self.sessions.route(&mut self.cx, &Arc::new(message));
+        }
         while let Some(id) = self.sessions.hub_mut().next_overflowed() {
             self.dismiss(id, Fault::new(DisconnectReasonCode::QuotaExceeded, "the client reads too slowly"));
             self.publisher.publish_wills(&mut self.cx, &mut self.sessions);
@@ -330,6 +340,9 @@ impl<U: Uplink> Engine<U> {
             self.dismiss(previous, TAKEN_OVER);
         }
         tracing::debug!(client = ?connect.client_id, user = ?login.user(), "an MQTT client connected");
+        let address = &self.connections.get(id).address;
+        let text = format_args!("client {:?} connected from {address}", connect.client_id);
+        self.cx.log.note_connection(self.cx.now.wall_ms, text);
         let policy = self.connections.get(id).policy;
         let (session, is_present) = self.sessions.connect(&mut self.cx, id, *connect, (policy, login));
         let state = &mut self.sessions.hub_mut()[session];

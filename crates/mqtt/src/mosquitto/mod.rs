@@ -7,6 +7,7 @@ pub(crate) mod bridge;
 pub(crate) mod database;
 mod limits;
 mod listener;
+mod log;
 mod plugin;
 mod reader;
 pub(crate) mod rule;
@@ -41,6 +42,7 @@ pub struct MosquittoConf {
     pub(crate) rules: MessageRules,
     pub(crate) sessions_max: Option<usize>,
     pub(crate) sys_interval_s: Option<u16>,
+    pub(crate) log: log::LogConf,
     pub(crate) packet_max: Option<usize>,
     pub(crate) bridges: Vec<bridge::BridgeConf>,
     /// Where Mosquitto would keep its state.

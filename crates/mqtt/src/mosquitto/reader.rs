@@ -83,6 +83,7 @@ impl Reader {
         if empty_ids.set(name, value)?
             || listener.limits.set(name, value)?
             || limits::set_global(&mut self.conf, name, value)?
+            || self.conf.log.set(name, value)?
             || self.plugins.set(
                 Scope { place, listener: self.current, has_per_listener_settings },
                 name,

@@ -105,12 +105,9 @@ fn security_reason(name: &str) -> Option<&'static str> {
 
 fn other_reason(name: &str) -> Option<&'static str> {
     Some(match name {
-        "log_dest"
-        | "log_facility"
-        | "log_timestamp"
-        | "log_timestamp_format"
-        | "log_type"
-        | "connection_messages" => "the log goes to stderr, and --log sets its level",
+        "log_dest" | "log_facility" | "log_timestamp" | "log_timestamp_format" => {
+            "the log goes to stderr, and --log sets its level"
+        }
         "start_type" => "it needs a connection line before it",
         "bridge_tcp_keepalive" | "bridge_tcp_user_timeout" => "keepalive_interval detects a dead connection",
         "pid_file" => "a listener writes no such file",

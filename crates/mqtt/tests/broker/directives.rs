@@ -169,3 +169,27 @@ async fn sys_topics_are_updated_at_the_configured_interval() {
         assert_eq!(count, expected, "{seconds}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn connections_and_warnings_are_published_on_request() {
+    let lines = [
+        r#"client "a" connected from pipe"#,
+        r#"rejected an MQTT request: cannot publish on "$SYS/x""#,
+        r#"client "a" disconnected"#,
+    ];
+    for (directives, expected) in [
+        ("log_type all", &[][..]),
+        ("log_dest topic", &[0, 1, 2]),
+        ("log_dest topic\nlog_type error\nlog_type notice", &[0, 2]),
+        ("log_dest topic\nconnection_messages false", &[1]),
+    ] {
+        let listener = listener(directives).await;
+        let mut reader = Client::subscriber(&listener, clean("reader"), "$SYS/broker/log/#", Level0).await;
+        let mut client = Client::connect(&listener, clean("a")).await;
+        client.publish("$SYS/x", "", Level0).await;
+        client.disconnect().await;
+        let texts = reader.rest().await;
+        assert_eq!(texts.len(), expected.len(), "{directives}: {texts:?}");
+        assert!(texts.iter().zip(expected).all(|(text, line)| text.contains(lines[*line])), "{texts:?}");
+    }
+}
