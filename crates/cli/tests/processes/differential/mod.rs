@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use self::brokers::{Broker, Kind, find_mosquitto};
 use self::client::{Client, Observation};
-use self::script::{CLIENTS, STEPS, Step};
+use self::script::{Action, CLIENTS, Message, STEPS, Step};
 use crate::common::Place;
 
 /// It exceeds an expiry interval of 1 s on a broker that counts in whole seconds.
@@ -36,6 +36,38 @@ fn clients_observe_the_same_as_with_mosquitto() {
             (theirs.join().unwrap(), ours)
         });
         assert_same(seed, &steps, &theirs, &ours);
+    }
+}
+
+#[test]
+fn directives_about_queues_have_the_same_effect_as_in_mosquitto() {
+    let Some(mosquitto) = find_mosquitto() else { return };
+    let connect = Action::Connect { is_clean: false, is_persistent: true, will: None };
+    for (directive, qos, filters, count) in [
+        ("max_queued_messages 5", 1, &["t/a"][..], 5),
+        ("max_queued_bytes 13", 2, &["t/a"], 12),
+        ("queue_qos0_messages true", 0, &["t/a"], 15),
+        ("allow_duplicate_messages true", 1, &["t/a", "t/+", "t/#"], 45),
+    ] {
+        let [theirs, ours] = [Kind::Mosquitto(mosquitto), Kind::Listener].map(|kind| {
+            let place = Place::open();
+            let broker = Broker::configured(&place, kind, &format!("{directive}\n"));
+            let (mut reader, mut publisher) = (Client::new(0), Client::new(1));
+            reader.act(&broker.address, &connect);
+            for filter in filters {
+                reader.act(&broker.address, &Action::Subscribe { filter, options: 2 });
+            }
+            reader.act(&broker.address, &Action::Disconnect);
+            publisher.act(&broker.address, &Action::CONNECT_CLEAN);
+            for number in 0..15 {
+                let message = Message { qos, ..Message::plain("t/a", number.to_string()) };
+                publisher.act(&broker.address, &Action::Publish(message));
+            }
+            reader.act(&broker.address, &connect);
+            assert_eq!(reader.message_count(), count, "{kind:?}: {directive}");
+            reader.take_observations()
+        });
+        assert_eq!(theirs, ours, "{directive}: Mosquitto is left");
     }
 }
 
