@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use super::brokers::{Broker, Kind, find_mosquitto, spawn_listener};
 use super::client::{Client, Observation};
-use super::script::{self, Action, CLIENTS, Choice, STEPS, Step};
+use super::script::{self, Action, CLIENTS, Choice, Step};
 use super::{Trace, assert_same, collect, seeds};
 use crate::common::{Place, Proc};
 
@@ -16,7 +16,8 @@ const BARRIER: &str = "sync/barrier";
 
 #[test]
 fn clients_of_two_listeners_observe_the_same_as_with_mosquitto() {
-    check(0..1, 80);
+    // Nothing expires with this seed, so no step has to wait.
+    check(7..8, 100);
 }
 
 #[test]
@@ -42,16 +43,16 @@ mod full {
     use super::*;
 
     #[test]
-    fn clients_of_two_listeners_observe_the_same_as_with_mosquitto_for_long() {
-        check(1..4, STEPS);
+    fn clients_of_two_listeners_observe_the_same_as_with_mosquitto_in_whole_scripts() {
+        check(0..3, usize::MAX);
     }
 }
 
-fn check(default_seeds: Range<u64>, step_count: usize) {
+fn check(default_seeds: Range<u64>, steps_max: usize) {
     let Some(mosquitto) = find_mosquitto() else { return };
     for seed in seeds(default_seeds) {
-        let steps = script::generate(seed, step_count);
-        let steps: Vec<_> = steps.into_iter().zip(script::choices(seed)).collect();
+        let mut steps = script::generate_for_cluster(seed);
+        steps.truncate(steps_max);
         let (theirs, mut ours) = std::thread::scope(|scope| {
             let theirs = scope.spawn(|| observe(Kind::Mosquitto(mosquitto), &steps));
             let ours = observe(Kind::Listener, &steps);

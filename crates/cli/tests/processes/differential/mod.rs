@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use self::brokers::{Broker, Kind, find_mosquitto};
 use self::client::{Client, Observation};
-use self::script::{Action, CLIENTS, Message, STEPS, Step};
+use self::script::{Action, CLIENTS, Message, Step};
 use crate::common::Place;
 
 /// It exceeds an expiry interval of 1 s on a broker that counts in whole seconds.
@@ -29,7 +29,7 @@ type Trace = Vec<Vec<Vec<Observation>>>;
 fn clients_observe_the_same_as_with_mosquitto() {
     let Some(mosquitto) = find_mosquitto() else { return };
     for seed in seeds(0..2) {
-        let steps = script::generate(seed, STEPS);
+        let steps = script::generate(seed);
         let (theirs, ours) = std::thread::scope(|scope| {
             let theirs = scope.spawn(|| observe(Kind::Mosquitto(mosquitto), &steps));
             let ours = observe(Kind::Listener, &steps);
@@ -42,7 +42,6 @@ fn clients_observe_the_same_as_with_mosquitto() {
 #[test]
 fn directives_about_queues_have_the_same_effect_as_in_mosquitto() {
     let Some(mosquitto) = find_mosquitto() else { return };
-    let connect = Action::Connect { is_clean: false, is_persistent: true, will: None };
     for (directive, qos, filters, count) in [
         ("max_queued_messages 5", 1, &["t/a"][..], 5),
         ("max_queued_bytes 13", 2, &["t/a"], 12),
@@ -53,7 +52,7 @@ fn directives_about_queues_have_the_same_effect_as_in_mosquitto() {
             let place = Place::open();
             let broker = Broker::configured(&place, kind, &format!("{directive}\n"));
             let (mut reader, mut publisher) = (Client::new(0), Client::new(1));
-            reader.act(&broker.address, &connect);
+            reader.act(&broker.address, &Action::RESUME);
             for filter in filters {
                 reader.act(&broker.address, &Action::Subscribe { filter, options: 2 });
             }
@@ -63,7 +62,7 @@ fn directives_about_queues_have_the_same_effect_as_in_mosquitto() {
                 let message = Message { qos, ..Message::plain("t/a", number.to_string()) };
                 publisher.act(&broker.address, &Action::Publish(message));
             }
-            reader.act(&broker.address, &connect);
+            reader.act(&broker.address, &Action::RESUME);
             assert_eq!(reader.message_count(), count, "{kind:?}: {directive}");
             reader.take_observations()
         });

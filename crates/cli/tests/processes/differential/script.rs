@@ -42,7 +42,7 @@ const FILTERS: [&str; 4] = ["t/a", "t/b/+", "t/c/#", "t/will/+"];
 pub(super) const READINGS: &str = "t/readings";
 const RECONNECTS: usize = 30;
 
-pub(super) const STEPS: usize = 150;
+const STEPS: usize = 150;
 
 /// A burst exceeds a listener's Receive Maximum.
 const BURST: usize = 300;
@@ -117,6 +117,7 @@ impl Step {
 
 impl Action {
     pub(super) const CONNECT_CLEAN: Self = Self::Connect { is_clean: true, is_persistent: false, will: None };
+    pub(super) const RESUME: Self = Self::Connect { is_clean: false, is_persistent: true, will: None };
 }
 
 impl Message {
@@ -130,12 +131,12 @@ pub(super) const fn uses_version_5(client: usize) -> bool {
     client % 2 == 1
 }
 
-pub(super) fn generate(seed: u64, count: usize) -> Vec<Step> {
+pub(super) fn generate(seed: u64) -> Vec<Step> {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     // For each connected client, whether its session is persistent.
     let mut connections = [None; CLIENTS];
     let mut steps = Vec::new();
-    for number in 0..count {
+    for number in 0..STEPS {
         if rng.random_ratio(1, 40) {
             connections = [None; CLIENTS];
             steps.push(Step::Restart);
@@ -156,10 +157,31 @@ pub(super) fn generate(seed: u64, count: usize) -> Vec<Step> {
     steps
 }
 
-/// Returns a choice for each step, without end.
-pub(super) fn choices(seed: u64) -> impl Iterator<Item = Choice> {
+/// Returns the steps of [`generate`] for a cluster. Before some, a client leaves, and resumes its session after them.
+pub(super) fn generate_for_cluster(seed: u64) -> Vec<(Step, Choice)> {
     let mut rng = ChaCha8Rng::seed_from_u64(!seed);
-    std::iter::repeat_with(move || Choice { listener: rng.random_range(0..2), is_rolling: rng.random() })
+    // Whether each client is connected, with a persistent session.
+    let mut can_resume = [false; CLIENTS];
+    let mut steps = Vec::new();
+    for step in generate(seed) {
+        let Step::Act(actor, action) = &step else {
+            can_resume = [false; CLIENTS];
+            steps.push(step);
+            continue;
+        };
+        match action {
+            Action::Connect { is_persistent, .. } => can_resume[*actor] = *is_persistent,
+            Action::Disconnect | Action::Expire | Action::Fail => can_resume[*actor] = false,
+            _ => {}
+        }
+        let is_leaving = |client: &usize| client != actor && can_resume[*client] && rng.random_ratio(1, 4);
+        let leaving: Vec<_> = (0..CLIENTS).filter(is_leaving).collect();
+        steps.extend(leaving.iter().map(|client| Step::Act(*client, Action::Disconnect)));
+        steps.push(step);
+        steps.extend(leaving.iter().map(|client| Step::Act(*client, Action::RESUME)));
+    }
+    let choose = |step| (step, Choice { listener: rng.random_range(0..2), is_rolling: rng.random() });
+    steps.into_iter().map(choose).collect()
 }
 
 /// Returns bursts of messages in random topics, each with one QoS. Mosquitto passes QoS 2 on only at its PUBREL.
