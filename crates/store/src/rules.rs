@@ -34,11 +34,6 @@ const GROUP_PROGRESS: (&str, Limits) =
 const MQTT_RECORDS: (&str, Limits) =
     ("$mqtt/#", Limits { bytes: 1 << 30, age: Some(Duration::from_mins(10)) });
 
-/// The key under which MQTT listeners keep a channel's retained message, and the bytes that those of all rules may
-/// take. Listeners refuse retained messages long before that, so none that they have acknowledged is evicted.
-pub(crate) const RETAINED_KEY: &[u8] = b"retained";
-const RETAINED_BYTES: u64 = 1 << 30;
-
 /// The pattern and limits for the dead letters of consumer groups (a guess).
 const DEAD_LETTERS: (&str, Limits) = ("$dead/#", Limits { bytes: 256 << 20, age: None });
 
@@ -97,7 +92,11 @@ impl Limits {
 /// The default has no rules and retains no channel, which suits a store that is only an outbox. Previously
 /// stored messages that match no rule are not deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Rules(pub(crate) Vec<(Channels, Limits)>);
+pub struct Rules {
+    pub(crate) list: Vec<(Channels, Limits)>,
+    /// The key whose values have a budget of their own, and its bytes.
+    reserved: Option<(&'static [u8], u64)>,
+}
 
 /// An eviction pool: a group of entries that share a byte budget and are evicted oldest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,8 +106,8 @@ pub(crate) enum Pool {
     /// The messages that match the rule with this index. `None` stands for the messages that match no rule.
     Messages(Option<usize>),
     Values(Option<usize>),
-    /// The values with [`RETAINED_KEY`] that match any rule. Their deletions are ordinary values.
-    Retained,
+    /// The values with the [reserved key](Rules::reserve) that match any rule. Their deletions are ordinary values.
+    Reserved,
 }
 
 /// The limits of a pool.
@@ -124,14 +123,14 @@ impl Rules {
     /// Adds a rule that retains the channels matching a pattern. Default: none.
     #[must_use]
     pub fn keep(mut self, pattern: ChannelPattern, limits: Limits) -> Self {
-        self.0.push((Channels::Matching(pattern), limits));
+        self.list.push((Channels::Matching(pattern), limits));
         self
     }
 
     /// Adds a rule that retains all remaining channels. Default: none.
     #[must_use]
     pub fn keep_all(mut self, limits: Limits) -> Self {
-        self.0.push((Channels::All, limits));
+        self.list.push((Channels::All, limits));
         self
     }
 
@@ -143,18 +142,30 @@ impl Rules {
     pub fn with_built_in(mut self) -> Self {
         let [progress, sessions, dead_letters] = built_in();
         let covering =
-            |rules: &Self, wanted: &Channels| rules.0.iter().position(|(kept, _)| kept.covers(wanted));
+            |rules: &Self, wanted: &Channels| rules.list.iter().position(|(kept, _)| kept.covers(wanted));
         for values in [progress, sessions] {
             match covering(&self, &values.0) {
-                Some(index) if self.0[index].0 == Channels::All => self.0.insert(index, values),
+                Some(index) if self.list[index].0 == Channels::All => self.list.insert(index, values),
                 Some(_) => {}
-                None => self.0.push(values),
+                None => self.list.push(values),
             }
         }
         if covering(&self, &dead_letters.0).is_none() {
-            self.0.push(dead_letters);
+            self.list.push(dead_letters);
         }
         self
+    }
+
+    /// Gives the latest values with one key a budget of their own, which all rules share. Their deletions count as
+    /// ordinary values. Default: no such key.
+    #[must_use]
+    pub const fn reserve(mut self, key: &'static [u8], bytes: u64) -> Self {
+        self.reserved = Some((key, bytes));
+        self
+    }
+
+    pub(crate) fn is_reserved(&self, key: &[u8]) -> bool {
+        self.reserved.is_some_and(|(reserved, _)| reserved == key)
     }
 
     /// Returns whether a rule matches the channel.
@@ -165,22 +176,22 @@ impl Rules {
 
     /// Returns the channels of each rule.
     pub fn channels(&self) -> impl Iterator<Item = &Channels> {
-        self.0.iter().map(|(channels, _)| channels)
+        self.list.iter().map(|(channels, _)| channels)
     }
 
     /// Iterates over the limits of each rule, in the order of [`channels`](Self::channels).
     pub fn limits(&self) -> impl Iterator<Item = Limits> {
-        self.0.iter().map(|(_, limits)| *limits)
+        self.list.iter().map(|(_, limits)| *limits)
     }
 
     /// Returns whether there are no rules.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.list.is_empty()
     }
 
     pub(crate) fn index_of(&self, channel: &ChannelName) -> Option<usize> {
-        self.0.iter().position(|(channels, _)| channels.contains(channel))
+        self.list.iter().position(|(channels, _)| channels.contains(channel))
     }
 
     /// Returns the limits of every eviction pool that has any. A store without rules has no limits, so it
@@ -198,29 +209,30 @@ impl Rules {
                 budget(Pool::Values(Some(index)), VALUE_BYTES_MIN.max(limits.bytes / VALUES_SHARE), None),
             ]
         };
-        let total = self.0.iter().map(|(_, limits)| limits.bytes).fold(0, u64::saturating_add);
+        let total = self.list.iter().map(|(_, limits)| limits.bytes).fold(0, u64::saturating_add);
         let disk_bytes = total / EXPIRED_SHARE + EXPIRED_BYTES_MIN;
         let expired = Budget { pool: Pool::Expired, nominal_bytes: EXPIRED_BYTES, disk_bytes, age_ms: None };
-        let retained = Budget {
-            pool: Pool::Retained,
-            nominal_bytes: RETAINED_BYTES,
-            disk_bytes: RETAINED_BYTES,
+        let reserved = self.reserved.map(|(_, bytes)| Budget {
+            pool: Pool::Reserved,
+            nominal_bytes: bytes,
+            disk_bytes: bytes,
             age_ms: None,
-        };
-        let shared = (!self.is_empty()).then_some([expired, retained]);
-        self.0.iter().enumerate().flat_map(of_rule).chain(shared.into_iter().flatten())
+        });
+        let shared = (!self.is_empty()).then(|| std::iter::once(expired).chain(reserved));
+        self.list.iter().enumerate().flat_map(of_rule).chain(shared.into_iter().flatten())
     }
 
     /// Returns the bytes that a pool may use on disk beyond its limit.
     pub(crate) fn overhead_bytes(&self) -> u64 {
-        OVERHEAD_BYTES / self.0.len().max(1) as u64
+        OVERHEAD_BYTES / self.list.len().max(1) as u64
     }
 
-    /// Returns a hash of the rules' patterns, which changes whenever a channel may match a different rule.
+    /// Returns a hash of the rules' patterns and key, which changes whenever an entry may belong to a different pool.
     pub(crate) fn fingerprint(&self) -> Vec<u8> {
         let mut hasher = blake3::Hasher::new();
-        // Makes a store of a release without `Pool::Retained` move its values there.
-        hasher.update(RETAINED_KEY);
+        if let Some((key, _)) = self.reserved {
+            hasher.update(key);
+        }
         for channels in self.channels() {
             if let Channels::Matching(pattern) = channels {
                 hasher.update(pattern.as_str().as_bytes());
@@ -247,7 +259,7 @@ impl Pool {
             Self::Values(None) => 2,
             Self::Messages(Some(rule)) => 3 + 2 * rule as u64,
             Self::Values(Some(rule)) => 4 + 2 * rule as u64,
-            Self::Retained => 1 << 32,
+            Self::Reserved => 1 << 32,
         }
     }
 
@@ -264,7 +276,7 @@ mod tests {
     /// Returns the byte limit that applies to each of three channels: orders, progress and dead letters.
     fn limits(rules: Rules) -> [Option<u64>; 3] {
         let rules = rules.with_built_in();
-        let limit = |name| Some(rules.0[rules.index_of(&ChannelName::new(name).unwrap())?].1.bytes);
+        let limit = |name| Some(rules.list[rules.index_of(&ChannelName::new(name).unwrap())?].1.bytes);
         ["orders", "$groups/1", "$dead/billing"].map(limit)
     }
 

@@ -15,6 +15,11 @@ use super::error::Left;
 use super::message::Printable;
 use super::pattern_hint;
 
+/// The key under which MQTT listeners keep a channel's retained message, and the bytes that those may take in any
+/// archive. Listeners refuse retained messages long before that, so none that they have acknowledged is evicted.
+const MQTT_RETAINED_KEY: &[u8] = b"retained";
+const MQTT_RETAINED_BYTES: u64 = 1 << 30;
+
 /// The location and limits of a node's message store; see [`Join::store_with`](crate::Join::store_with).
 ///
 /// ```
@@ -186,6 +191,7 @@ impl StoreOptions {
             rules if rules.is_empty() => rules.keep_all(Limits::default()).with_built_in(),
             rules => rules.with_built_in(),
         };
+        let rules = rules.reserve(MQTT_RETAINED_KEY, MQTT_RETAINED_BYTES);
         match self.location {
             Location::Folder(folder) => Store::open(folder, mesh, rules),
             Location::Disk(disk) => Store::on_disk(disk, mesh, rules),

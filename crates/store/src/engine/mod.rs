@@ -93,7 +93,7 @@ impl Storage {
             };
             let built_in = built_in();
             let (built_in, own): (Vec<_>, Vec<_>) =
-                self.rules.0.iter().enumerate().partition(|(_, rule)| built_in.contains(rule));
+                self.rules.list.iter().enumerate().partition(|(_, rule)| built_in.contains(rule));
             let in_use = built_in.into_iter().map(rule).filter(|usage| usage.bytes > 0);
             Health {
                 rules: own.into_iter().map(rule).chain(in_use).collect(),

@@ -486,7 +486,7 @@ impl RuleList {
             bytes: limits.bytes,
             age_ms: limits.age_ms(),
         };
-        Self { rules: rules.0.iter().map(entry).collect() }
+        Self { rules: rules.list.iter().map(entry).collect() }
     }
 
     pub(crate) fn parse(&self) -> Result<Rules, Fault> {
@@ -494,7 +494,9 @@ impl RuleList {
             let age = entry.age_ms.map(std::time::Duration::from_millis);
             Ok((entry.channels.parse()?, Limits { bytes: entry.bytes, age }))
         };
-        self.rules.iter().map(rule).collect::<Result<_, _>>().map(Rules)
+        let mut rules = Rules::default();
+        rules.list = self.rules.iter().map(rule).collect::<Result<_, Fault>>()?;
+        Ok(rules)
     }
 }
 

@@ -24,7 +24,7 @@ use crate::engine::record::{
     PropertyRecord, Record, ValueRecord, ValueState, sequence,
 };
 use crate::error::Fault;
-use crate::rules::{Pool, RETAINED_KEY, Rules};
+use crate::rules::{Pool, Rules};
 
 /// Uncommitted changes to the index, which are invisible to readers.
 pub(crate) struct Update<'a> {
@@ -490,8 +490,8 @@ impl<'a> Update<'a> {
     fn pool_of_value(&self, record: &ValueRecord) -> Result<u64, Fault> {
         let (channel, key) = record::split_key(&record.key)?;
         let rule = self.rules.index_of(&channel);
-        let is_retained = rule.is_some() && key == RETAINED_KEY && record.state() == ValueState::Set;
-        Ok(if is_retained { Pool::Retained } else { Pool::Values(rule) }.number())
+        let is_reserved = rule.is_some() && self.rules.is_reserved(key) && record.state() == ValueState::Set;
+        Ok(if is_reserved { Pool::Reserved } else { Pool::Values(rule) }.number())
     }
 
     fn pool_of(&self, kind: fn(Option<usize>) -> Pool, key: &[u8]) -> Result<u64, Fault> {

@@ -203,7 +203,7 @@ fn choose(
             continue;
         }
         quota.evictions -= 1;
-        if matches!(budget.pool, Pool::Values(_) | Pool::Retained) {
+        if matches!(budget.pool, Pool::Values(_) | Pool::Reserved) {
             let row = view.require(VALUES, &value_key)?;
             cost.subtract(row.cost());
             victims.values.push(row);
