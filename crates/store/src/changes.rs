@@ -63,7 +63,7 @@ impl Changes {
     /// new, regardless of its timestamps.
     ///
     /// The caller may set the batch's `stored_ms` to the time at which the batch arrived. That time may be up
-    /// to 2 s before the commit.
+    /// to a minute before the commit.
     pub fn append_live(&mut self, batch: LoggedBatch) {
         self.batches.push((batch, true));
     }

@@ -18,6 +18,11 @@ pub trait Holds: Debug + RefUnwindSafe + Send + Sync {
         stored_ms: u64,
         headers: &mut dyn FnMut() -> Vec<Headers>,
     ) -> Option<u64>;
+
+    /// Returns whether no reader relies on finding a message after a crash, so that its commit may wait for later ones.
+    fn may_defer(&self, _channel: &ChannelName, _headers: &Headers) -> bool {
+        false
+    }
 }
 
 /// What a store keeps only because of its [`Holds`].

@@ -1,7 +1,8 @@
 //! The messages that sessions wait for, which the listener's store must not evict.
 //!
 //! A session's queue is a part of the mesh's history. For each subscription of a session that lags, a *hold* keeps the
-//! QoS 1 and 2 messages since the session's checkpoint.
+//! QoS 1 and 2 messages since the session's checkpoint. No session waits for a QoS 0 message, so the store may also defer
+//! its sync.
 
 use std::collections::BTreeSet;
 
@@ -9,6 +10,7 @@ use peerchannel::channel::{ChannelName, Headers};
 
 use super::router::Router;
 use crate::message::{self, hash};
+use crate::record::LISTENERS_CHANNEL;
 use crate::topic;
 
 /// How long before its checkpoint a hold begins, to allow for the clock of another listener.
@@ -90,5 +92,9 @@ impl peerchannel::store::Holds for HoldIndex {
                 self.holds.first()
             })
         })
+    }
+
+    fn may_defer(&self, channel: &ChannelName, headers: &Headers) -> bool {
+        channel.as_str() == LISTENERS_CHANNEL || headers.get(message::QOS) == Some("0")
     }
 }

@@ -8,6 +8,7 @@ mod bridges;
 mod budgets;
 mod cluster;
 mod directives;
+mod disk;
 mod import;
 mod limits;
 mod order;

@@ -15,8 +15,8 @@ use crate::dispatch::Registry;
 use crate::platform::{OwnThread, SleepClock, millis};
 use crate::types::MeshEvent;
 
-/// Maximum time that a batch is buffered before it is committed to the store. Store maintenance runs at the
-/// same interval, and a failed commit is retried after this delay.
+/// Maximum time that a batch is buffered before it is committed to the store, unless it is deferred. Store
+/// maintenance runs at the same interval, and a failed commit is retried after this delay.
 const TICK: Duration = Duration::from_secs(1);
 
 /// Rate at which the background verification (scrub) reads the store. It is a fifth of an SD card's
@@ -74,19 +74,22 @@ impl Committer {
     pub(super) async fn run(mut self) {
         let mut tick = Instant::now();
         loop {
-            if !std::mem::take(&mut self.has_more_to_evict) {
+            let must_evict = std::mem::take(&mut self.has_more_to_evict);
+            if !must_evict {
                 let _ = timeout_at(tick, self.writer.requested()).await;
             }
-            let group = self.writer.begin_commit();
             let now = Instant::now();
-            let is_last = group.is_last;
-            let is_tick = now >= tick || group.is_last;
-            let commit = match &self.failure {
-                Some(error) if !is_tick => Err(error.clone()),
-                _ => self.commit(&group).await,
-            };
-            self.writer.end_commit(group, commit, &self.registry);
-            if is_tick {
+            let mut is_last = false;
+            if must_evict || self.failure.is_some() || !self.writer.is_deferred() {
+                let group = self.writer.begin_commit();
+                is_last = group.is_last;
+                let commit = match &self.failure {
+                    Some(error) if now < tick && !is_last => Err(error.clone()),
+                    _ => self.commit(&group).await,
+                };
+                self.writer.end_commit(group, commit, &self.registry);
+            }
+            if now >= tick || is_last {
                 tick = now + TICK;
                 self.maintain().await;
             }

@@ -146,7 +146,7 @@ impl LocalStore {
             }
         }
         if core.take_sync_request() {
-            self.writer.hurry();
+            self.writer.hurry(registry);
         }
     }
 

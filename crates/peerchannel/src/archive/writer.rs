@@ -2,12 +2,15 @@
 //! written together by the next.
 //!
 //! Batches that no caller is waiting for are buffered until the next periodic commit by the
-//! [`Committer`](super::committer::Committer). This avoids most writes to flash storage.
+//! [`Committer`](super::committer::Committer). This avoids most writes to flash storage. Those that
+//! [may be deferred](Holds::may_defer) wait longer, unless another change causes a commit.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use peerchannel_store::{Changes, Store, StoreError};
+use peerchannel_runtime::time::Instant;
+use peerchannel_store::{Changes, Holds, Store, StoreError};
 use peerchannel_wire::{Listed, LoggedBatch, PublisherRecord, Sequence, StreamId};
 use tokio::sync::{Notify, broadcast, watch};
 
@@ -19,6 +22,12 @@ use crate::platform::blocking_if;
 /// Number of buffered bytes above which a commit starts immediately. At this size a sync costs little
 /// compared with writing the data, so waiting would gain nothing.
 const GROUP_BYTES_MAX: usize = 256 << 10;
+
+/// The longest time for which a commit is deferred. Linux writes dirty pages back after as long.
+const DEFERRAL: Duration = Duration::from_secs(30);
+
+/// Number of buffered bytes above which no commit is deferred. A commit writes two further pages, an eighth of this.
+const DEFERRED_BYTES_MAX: usize = 64 << 10;
 
 /// Number of unwritten bytes above which the store applies backpressure to publishers, as a slow subscriber
 /// does. It is about the data of a few syncs (a guess).
@@ -65,6 +74,7 @@ struct State {
     /// For each stream, the number of [`Watchlist`]s that contain it. Batches of these streams are committed
     /// without delay.
     watchers: HashMap<StreamId, usize>,
+    holds: Option<Arc<dyn Holds>>,
     /// How often the core's batches were dropped, by a failed commit or because the queue was full.
     drops: u64,
     /// How many of those `drops` have been made up for from this node's memory.
@@ -77,15 +87,37 @@ struct Load {
     bytes: usize,
     /// For each stream, the sequence number just before its first unwritten message.
     positions: HashMap<StreamId, Sequence>,
+    urgency: Urgency,
+}
+
+/// When a commit must be written.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Urgency {
+    /// It has no changes yet.
+    #[default]
+    Empty,
+    /// It has only batches that may wait until this time.
+    Deferred(Instant),
+    /// With the next periodic commit at the latest.
+    Due,
+}
+
+/// Returns the lowest position of each stream in `loads`.
+fn positions<'a>(loads: impl IntoIterator<Item = &'a Load>) -> HashMap<StreamId, Sequence> {
+    let mut positions = HashMap::<StreamId, Sequence>::new();
+    for (stream, at) in loads.into_iter().flat_map(|load| &load.positions) {
+        positions.entry(stream.clone()).and_modify(|other| *other = *at.min(other)).or_insert(*at);
+    }
+    positions
 }
 
 impl State {
-    fn positions(&self) -> HashMap<StreamId, Sequence> {
-        let mut positions = self.waiting.positions.clone();
-        for (stream, at) in &self.writing.positions {
-            positions.entry(stream.clone()).and_modify(|other| *other = *at.min(other)).or_insert(*at);
-        }
-        positions
+    fn may_defer(&self, LoggedBatch { stream, batch, .. }: &LoggedBatch) -> bool {
+        let Some(holds) = &self.holds else { return false };
+        self.waiting.bytes <= DEFERRED_BYTES_MAX
+            && batch
+                .messages()
+                .all(|(sequence, _)| holds.may_defer(&stream.channel, &batch.attributes(sequence).headers))
     }
 
     const fn is_behind(&self) -> bool {
@@ -113,7 +145,7 @@ impl Watchlist<'_> {
             let mut state = self.writer.lock();
             *state.watchers.entry(stream.clone()).or_default() += 1;
             if state.waiting.positions.contains_key(stream) {
-                self.writer.wake.notify_one();
+                self.writer.request_commit(&mut state);
             }
         }
     }
@@ -160,8 +192,15 @@ impl Writer {
             return Promise::default().receipt();
         }
         change(&mut state.changes, &mut state.promises);
-        self.wake.notify_one();
+        self.request_commit(state);
         state.outcome.receipt()
+    }
+
+    /// Sets the store's holds with the next commit. They also decide which batches may be deferred.
+    pub(crate) fn hold(&self, holds: Arc<dyn Holds>, known_until_ms: u64) {
+        let mut state = self.lock();
+        state.changes.hold(holds.clone(), known_until_ms);
+        state.holds = Some(holds);
     }
 
     /// Queues a batch that the core has received or published for writing to the archive. If the queue is
@@ -188,8 +227,13 @@ impl Writer {
             registry.request_catch_up();
         }
         if state.waiting.bytes > GROUP_BYTES_MAX || state.watchers.contains_key(&logged.stream) {
-            self.wake.notify_one();
+            self.request_commit(&mut state);
         }
+        state.waiting.urgency = match state.waiting.urgency {
+            Urgency::Empty if state.may_defer(&logged) => Urgency::Deferred(Instant::now() + DEFERRAL),
+            Urgency::Deferred(until) if state.may_defer(&logged) => Urgency::Deferred(until),
+            _ => Urgency::Due,
+        };
         match recency {
             Recency::Live => {
                 state.changes.append_live(LoggedBatch { stored_ms: registry.clock().now_ms(), ..logged });
@@ -210,18 +254,29 @@ impl Writer {
         if !state.is_behind() {
             return HashMap::new();
         }
-        state.positions()
+        positions([&state.waiting, &state.writing])
     }
 
-    /// Like [`behind`](Self::behind), however short the queue is. Returns `None` while dropped batches are missing.
+    /// Like [`behind`](Self::behind), however short the queue is, but without the deferred batches, whose confirmation
+    /// need not wait for the disk. Returns `None` while dropped batches are missing.
     pub(super) fn unsynced(&self) -> Option<HashMap<StreamId, Sequence>> {
         let state = self.lock();
-        (state.drops == state.drops_repaired).then(|| state.positions())
+        let due = [&state.waiting, &state.writing].into_iter().filter(|load| load.urgency == Urgency::Due);
+        (state.drops == state.drops_repaired).then(|| positions(due))
     }
 
-    /// Starts a commit now, because a neighbor waits for the buffered batches.
-    pub(super) fn hurry(&self) {
-        self.wake.notify_one();
+    /// Starts a commit now, because a neighbor waits for the buffered batches. Deferred ones are confirmed instead.
+    pub(super) fn hurry(&self, registry: &Registry) {
+        if self.is_deferred() {
+            registry.request_catch_up();
+        } else {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Returns whether there are changes, and all of them may wait for a later commit.
+    pub(super) fn is_deferred(&self) -> bool {
+        matches!(self.lock().waiting.urgency, Urgency::Deferred(until) if Instant::now() < until)
     }
 
     /// Returns how often batches have been dropped so far.
@@ -266,8 +321,9 @@ impl Writer {
     }
 
     pub(crate) fn close(&self) {
-        self.lock().closed = true;
-        self.wake.notify_one();
+        let mut state = self.lock();
+        state.closed = true;
+        self.request_commit(&mut state);
     }
 
     pub(super) fn watchlist(&self) -> Watchlist<'_> {
@@ -314,6 +370,11 @@ impl Writer {
         for promise in group.promises {
             promise.resolve(outcome.clone());
         }
+    }
+
+    fn request_commit(&self, state: &mut State) {
+        state.waiting.urgency = Urgency::Due;
+        self.wake.notify_one();
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

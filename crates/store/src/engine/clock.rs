@@ -28,6 +28,9 @@ const STALE_MAX_MS: u64 = 60 * 1000;
 /// by the wall clock and the commit by the steady clock, so the two timestamps can differ by this much.
 pub(crate) const LIVE_DELAY_MAX_MS: u64 = 2000;
 
+/// Maximum delay of a live batch whose commit was deferred. Both its timestamps are those of its arrival.
+pub(crate) const DEFERRED_MAX_MS: u64 = 60_000;
+
 /// The persisted state of the steady clock.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct ClockState {

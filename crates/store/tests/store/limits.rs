@@ -83,6 +83,33 @@ fn evicted_values_are_reported_for_their_channel() {
 }
 
 #[test]
+fn values_with_the_reserved_key_have_a_budget_of_their_own() {
+    let (disk, rules) = (SimulatedDisk::default(), keep("#", Limits::default().bytes(0)));
+    let store = on(&disk, rules.clone().reserve(b"state", 100 << 20));
+    let value = "x".repeat(1 << 20);
+    for n in 1..=9 {
+        let texts = [format!("state={value}"), format!("other={value}")];
+        let batch = batch(&stream(1, &n.to_string()), 1, n, &[&texts[0], &texts[1]]);
+        store.commit(&changes([batch]), n).unwrap();
+    }
+    assert_eq!(store.usage().unwrap().values, 9 + 7);
+
+    drop(store);
+    let store = on(&disk, rules);
+    store.commit(&Changes::default(), 10).unwrap();
+    assert_eq!(store.usage().unwrap().values, 7);
+}
+
+#[test]
+fn live_batch_that_is_committed_late_ages_from_its_arrival() {
+    let store = on(&SimulatedDisk::default(), keep("#", Limits::default().age(Duration::from_secs(100))));
+    store.commit(&Changes::default(), 1000).unwrap();
+    let mut live = Changes::default();
+    live.append_live(LoggedBatch { stored_ms: 5000, ..batch(&stream(1, "a"), 1, 5000, &["deferred"]) });
+    assert_eq!(store.commit(&live, 35_000).unwrap().expiry_ms, Some(105_000));
+}
+
+#[test]
 fn lowering_the_limits_shrinks_the_folder_and_erases_evicted_payloads() {
     let (folder, ann, filler) = (tempfile::tempdir().unwrap(), stream(1, "a"), "x".repeat(500_000));
     let store = open(&folder, everything());

@@ -141,7 +141,7 @@ impl Mesh {
     #[doc(hidden)]
     pub fn hold(&self, holds: std::sync::Arc<dyn peerchannel_store::Holds>, known_until_ms: u64) {
         if let Some(store) = self.driver.parts().store() {
-            store.writer().submit(|changes| changes.hold(holds, known_until_ms));
+            store.writer().hold(holds, known_until_ms);
         }
     }
 

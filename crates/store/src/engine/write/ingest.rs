@@ -11,7 +11,7 @@ use super::eviction;
 use super::transaction::Transaction;
 use crate::changes::{Changes, fit};
 use crate::engine::Storage;
-use crate::engine::clock::{LIVE_DELAY_MAX_MS, Now};
+use crate::engine::clock::{DEFERRED_MAX_MS, LIVE_DELAY_MAX_MS, Now};
 use crate::engine::index::key;
 use crate::engine::index::schema::{BatchRow, STREAM_ARRIVALS, STREAMS, StreamRow, VALUES, with_last};
 use crate::engine::record::{
@@ -394,9 +394,21 @@ impl<'a, 'b> Ingest<'a, 'b> {
 
     fn live_times(&self, logged: &LoggedBatch) -> Times {
         let Now { wall_ms, steady_ms, .. } = self.now;
-        let is_plausible = logged.stored_ms > 0 && wall_ms.abs_diff(logged.stored_ms) <= LIVE_DELAY_MAX_MS;
-        let stored_ms = if is_plausible { logged.stored_ms.min(wall_ms) } else { wall_ms };
-        Times { published_ms: logged.batch.published_ms(), stored_ms, steady_ms }
+        let published_ms = logged.batch.published_ms();
+        if logged.stored_ms == 0 || wall_ms.saturating_sub(logged.stored_ms) > DEFERRED_MAX_MS {
+            return Times { published_ms, stored_ms: wall_ms, steady_ms };
+        }
+        let stored_ms = logged.stored_ms.min(wall_ms);
+        if wall_ms - stored_ms <= LIVE_DELAY_MAX_MS {
+            return Times { published_ms, stored_ms, steady_ms };
+        }
+        // A step of the clock since the arrival does not count as a delay.
+        let arrived_ms = self.now.steady_at(stored_ms);
+        Times {
+            published_ms,
+            stored_ms: wall_ms.saturating_sub(steady_ms - arrived_ms),
+            steady_ms: arrived_ms,
+        }
     }
 
     /// Returns the timestamps for a batch or value copied from another archive. The copy keeps its claimed
