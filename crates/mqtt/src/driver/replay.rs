@@ -213,6 +213,7 @@ async fn open(
 }
 
 async fn deliver(shared: &Shared, replay: &Replay, messages: Vec<Message>) -> Option<()> {
+    shared.with(|engine| engine.end_survey(replay));
     let deadline = Instant::now() + STALL_TIMEOUT;
     while !shared.with(|engine| engine.replay_has_room(replay))? {
         (Instant::now() < deadline).then_some(())?;

@@ -533,6 +533,11 @@ impl<U: Uplink> Engine<U> {
         self.sessions.hub_mut().replay_wants(replay, channel)
     }
 
+    /// Notes that a replay has found messages, or that it has to wait for them.
+    pub(crate) fn end_survey(&mut self, replay: &Replay) {
+        self.sessions.end_survey(&mut self.cx, replay);
+    }
+
     pub(crate) fn on_replayed(&mut self, replay: &Replay, message: Message) {
         let origin = Origin::Replay(replay.id, replay.from.record().wall_ms);
         self.sessions.hub_mut().route(&mut self.cx, &Arc::new(message), origin);

@@ -38,6 +38,15 @@ const REFRESH_DELETIONS: usize = 16_384;
 /// Number of checkpoints after the last message, by when the floor has passed it.
 const SETTLING_CHECKPOINTS: u8 = 3;
 
+/// No session needs a QoS 0 message again, so the floor passes such messages only when they have this many bytes, or it
+/// is this old. That limits what a replay reads in vain, and spares a quiet broker's disk.
+const UNCOVERED_BYTES_MAX: usize = 1 << 20;
+const UNCOVERED_AGE_MAX_MS: u64 = 15 * 60_000;
+
+/// Maximum number of replays from one checkpoint that have yet to deliver their first message. Each surveys every stream, so
+/// the clients that return together after a restart are served sooner by a few large replays than by many small ones.
+const SURVEYS_MAX: usize = 2;
+
 pub(super) const TAKEN_OVER: Fault =
     Fault::new(DisconnectReasonCode::SessionTakenOver, "another connection uses this client id");
 
@@ -71,7 +80,11 @@ pub(super) struct Sessions {
     has_floor: bool,
     has_seen_persistent: bool,
     checkpoints_due: u8,
+    /// The bytes of the messages since the last checkpoint.
+    uncovered_bytes: usize,
     last_replay: ReplayId,
+    /// The replays that have yet to deliver their first message, with their checkpoints.
+    surveys: Vec<(ReplayId, Arc<Checkpoint>)>,
     /// The number of records that any listener has deleted since the last [`refresh`](Self::refresh).
     deletions: usize,
 }
@@ -88,7 +101,9 @@ impl Sessions {
             has_floor: false,
             has_seen_persistent: false,
             checkpoints_due: SETTLING_CHECKPOINTS,
+            uncovered_bytes: 0,
             last_replay: 0,
+            surveys: Vec::new(),
             deletions: 0,
         }
     }
@@ -454,7 +469,13 @@ impl Sessions {
     /// Routes a new message. Returns a subscriber that its publisher should wait for.
     pub(super) fn route(&mut self, cx: &mut Context, message: &Arc<Message>) -> Option<SessionId> {
         if message.id.is_some() {
-            self.checkpoints_due = SETTLING_CHECKPOINTS;
+            self.uncovered_bytes += message.size();
+            if message.qos > QoS::Level0
+                || self.uncovered_bytes > UNCOVERED_BYTES_MAX
+                || cx.now.ms > self.checkpoints.floor().taken_ms() + UNCOVERED_AGE_MAX_MS
+            {
+                self.checkpoints_due = SETTLING_CHECKPOINTS;
+            }
         }
         self.hub.route(cx, message, Origin::Live(self.checkpoints.slot()))
     }
@@ -467,6 +488,7 @@ impl Sessions {
     pub(super) fn checkpoint(&mut self, cx: &mut Context, age_ms: u64, cursor: impl FnOnce() -> Bytes) {
         if self.checkpoints_due > 0 {
             self.checkpoints_due -= 1;
+            self.uncovered_bytes = 0;
             let record =
                 CheckpointRecord { cursor: cursor(), wall_ms: cx.now.wall_ms.saturating_sub(age_ms) };
             self.checkpoints.push(record, cx.now.ms.saturating_sub(age_ms));
@@ -511,6 +533,8 @@ impl Sessions {
             self.hub.select(|session| session.connection().is_some() && session.outbound.wants_replay());
         let checkpoint =
             |id: SessionId| Some(self.hub[id].outbound.progress()?.checkpoint(&self.checkpoints));
+        let surveys_from = |from| self.surveys.iter().filter(|(_, other)| Arc::ptr_eq(other, from)).count();
+        sessions.retain(|id| checkpoint(*id).is_some_and(|from| surveys_from(from) < SURVEYS_MAX));
         // Rotate, so that a session that keeps falling behind cannot starve the others.
         let first = *sessions.get(self.last_replay as usize % sessions.len().max(1))?;
         let from = checkpoint(first)?.clone();
@@ -522,7 +546,16 @@ impl Sessions {
         for id in &sessions {
             self.hub[*id].outbound.begin_replay(self.last_replay);
         }
+        self.surveys.push((self.last_replay, from.clone()));
         Some(Replay { id: self.last_replay, from, is_first, sessions })
+    }
+
+    /// Lets another replay from the same checkpoint begin.
+    pub(super) fn end_survey(&mut self, cx: &mut Context, replay: &Replay) {
+        if let Some(index) = self.surveys.iter().position(|(id, _)| *id == replay.id) {
+            self.surveys.swap_remove(index);
+            cx.emit(Effect::Replay);
+        }
     }
 
     /// Returns whether any session of a replay has room for more messages, or `None` if all have left it.
@@ -532,6 +565,7 @@ impl Sessions {
 
     /// Ends a replay. Unless it is complete, its sessions need another one.
     pub(super) fn end_replay(&mut self, cx: &mut Context, replay: &Replay, is_complete: bool) {
+        self.end_survey(cx, replay);
         for id in self.members_of(replay).collect::<Vec<_>>() {
             let limit = self.hub.queue_limit();
             let session = &mut self.hub[id];
