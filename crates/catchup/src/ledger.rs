@@ -31,8 +31,10 @@ pub(crate) const NAMED_MAX: usize = 256;
 const UNSETTLED_MAX: usize = 1024;
 
 /// Minimum time in ms from a publisher's join to its newest message for its stream to count as long-lived. A
-/// cursor keeps the position of a long-lived stream while the publisher is alive.
+/// cursor keeps the position of a long-lived stream while the publisher is alive, unless there are more than
+/// `LONG_LIVED_MAX` such streams. Their positions take 64 KiB.
 const LONG_LIVED_MS: u64 = 60_000;
+const LONG_LIVED_MAX: usize = 1024;
 
 /// Upper bound for the timestamps that archives report. Later ones are bogus and could overflow a cursor.
 const TIME_MAX_MS: u64 = 1 << 52;
@@ -274,10 +276,14 @@ impl Ledger {
         if self.streams.len() <= named_max {
             return Vec::new();
         }
+        let is_long_lived = |stream: &StreamId, ends: &Ends| {
+            ends.time_ms.saturating_sub(stream.epoch.get()) >= LONG_LIVED_MS && is_alive(stream.origin)
+        };
+        let long_lived = self.streams.iter().filter(|(stream, ends)| is_long_lived(stream, ends));
+        let keeps_long_lived = long_lived.take(LONG_LIVED_MAX + 1).count() <= LONG_LIVED_MAX;
         let is_droppable = |stream: &StreamId, ends: &Ends| {
-            let is_long_lived = ends.time_ms.saturating_sub(stream.epoch.get()) >= LONG_LIVED_MS;
             !(self.unscanned.iter().any(|kept| kept.contains(&stream.channel))
-                || (is_long_lived && is_alive(stream.origin)))
+                || (keeps_long_lived && is_long_lived(stream, ends)))
         };
         let candidates = self.streams.iter().filter(|(stream, ends)| is_droppable(stream, ends));
         let candidates: Vec<_> =

@@ -85,8 +85,9 @@ pub struct Config {
     /// Maximum bytes of its own messages that the node buffers while it has no neighbor. Default 4 MiB (a
     /// guess). The value must be between `max_message` and half of `retention_bytes`.
     pub held_alone_bytes: usize,
-    /// Maximum number of other origins' streams that a node tracks. Default 65 536. At the limit, the node
-    /// refuses new streams and reports the refusal. All members should use the same value.
+    /// Maximum number of other origins' streams that a node tracks. Default 524 288, which allows for an
+    /// MQTT listener with 200 000 retained topics. At the limit, the node refuses new streams and reports the
+    /// refusal. All members should use the same value.
     ///
     /// This setting also limits the number of channels that one origin may use in one epoch, including idle
     /// channels. An origin may use `streams_max / 2` or `channels_per_origin_max` channels, whichever is
@@ -157,7 +158,7 @@ impl Default for Config {
             hold_back_bytes: 16 << 20,
             publish_window_bytes: 8 << 20,
             held_alone_bytes: 4 << 20,
-            streams_max: 65_536,
+            streams_max: 524_288,
             channels_per_origin_max: 0,
             members_max: 10_000,
             passive_max: 64,
@@ -267,6 +268,12 @@ const BUFFER_BYTES_MAX: usize = 1 << if usize::BITS >= 64 { 34 } else { 30 };
 /// Number of channels per publisher that a node running release 0.1.0 tracks by default. Such a node can be
 /// recognized because it does not advertise the custody feature.
 pub(crate) const LEGACY_CHANNELS_MAX: usize = 256;
+
+/// The default `streams_max` of a node without `Features::MANY_STREAMS`.
+pub(crate) const FEW_STREAMS_MAX: usize = 65_536;
+
+/// Maximum number of streams that a node remembers although nobody is expected to continue them (a guess).
+const PAST_STREAMS_MAX: usize = 65_536;
 
 /// Maximum configurable number of neighbors. Further connections cost more than they are worth (29 to 36 KB
 /// each, measured).
@@ -422,6 +429,11 @@ impl Config {
     /// Returns the maximum number of channels that one origin may use in one epoch, idle ones included.
     pub(crate) fn channels_per_join(&self) -> usize {
         self.active_channels().max(self.streams_max / 2)
+    }
+
+    /// Returns the maximum number of streams that the node remembers of publishers that are gone.
+    pub(crate) fn past_streams_max(&self) -> usize {
+        self.streams_max.min(PAST_STREAMS_MAX)
     }
 
     /// Returns the maximum number of members that form a full mesh.

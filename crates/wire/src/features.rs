@@ -90,6 +90,10 @@ impl Features {
     /// (docs/protocol.md sections 3.13 and 4.21).
     pub const CLIENTS: Self = Self(1 << 16);
 
+    /// Many streams: by default, the node follows 262,144 channels of one publisher instead of 32,768 (docs/protocol.md
+    /// section 7).
+    pub const MANY_STREAMS: Self = Self(1 << 17);
+
     /// Every feature that this release offers.
     pub const SUPPORTED: Self = Self(
         Self::NEIGHBORHOOD.0
@@ -108,7 +112,8 @@ impl Features {
             | Self::EXPULSIONS.0
             | Self::SELECTION.0
             | Self::SWARM.0
-            | Self::CLIENTS.0,
+            | Self::CLIENTS.0
+            | Self::MANY_STREAMS.0,
     );
 
     /// Creates a set from its bits.

@@ -251,7 +251,7 @@ fn parse_preset(text: &str) -> Result<Preset, String> {
 }
 
 /// The protocol features and their names in `--features`.
-const FEATURES: [(&str, Features); 18] = [
+const FEATURES: [(&str, Features); 19] = [
     ("neighborhood", Features::NEIGHBORHOOD),
     ("membership", Features::MEMBERSHIP),
     ("trees", Features::TREES),
@@ -271,6 +271,7 @@ const FEATURES: [(&str, Features); 18] = [
     ("selection", Features::SELECTION),
     ("swarm", Features::SWARM),
     ("clients", Features::CLIENTS),
+    ("many-streams", Features::MANY_STREAMS),
 ];
 
 fn parse_features(text: &str) -> Result<Features, String> {
@@ -528,7 +529,7 @@ mod tests {
         assert_eq!(parse_features("none"), Ok(Features::NONE));
         let listed = "trees, membership, neighborhood,byte-streams,history,receipts,large-messages,interest,\
                       grants,introductions,custody,swarm,epoch-recovery,request-sessions,expulsions,\
-                      selection,clients";
+                      selection,clients,many-streams";
         assert_eq!(parse_features(listed), Ok(Features::SUPPORTED));
         assert!(parse_features("flight").unwrap_err().contains("\"flight\" is not a feature"));
     }

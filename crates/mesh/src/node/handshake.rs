@@ -309,6 +309,7 @@ impl Node {
         self.publish.start_pacing(&self.links, now, id);
         self.publish.send_status(&mut publish_env!(self), now, id);
         self.broadcast.note_online(now);
+        self.store.note_neighbor(now);
         self.publish.custodians_changed(&mut self.cx, now);
         self.broadcast.update_selection(&mut broadcast_env!(self), now);
         if joining {

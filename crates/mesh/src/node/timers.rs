@@ -126,6 +126,9 @@ impl Node {
         self.membership.forget_tombstones(now, |node| self.broadcast.streams().has_origin(node));
         self.policy.expire_backoffs(now);
         self.best_effort.expire(now);
+        if self.links.has_neighbors() {
+            self.store.note_neighbor(now);
+        }
         self.broadcast.expire(&mut broadcast_env!(self), now);
         self.broadcast.send_revoked_timelines(&mut broadcast_env!(self), now);
         self.publish.repeat_status(&mut publish_env!(self), now);

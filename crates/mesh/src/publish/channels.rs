@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use peerchannel_wire::{ChannelName, Sequence};
 
+use super::acks::commits_alone;
 use super::active_publishers::ActivePublishers;
 use super::budget::SendBudget;
 use super::congestion::Congestion;
@@ -34,6 +35,10 @@ pub(super) const SEPARATE_CALLS_MAX: usize = 64;
 /// Number of periodic cleanup passes that an idle channel survives before its send state is freed. The passes
 /// are 30 s apart.
 const IDLE_SWEEPS: u8 = 2;
+
+/// Number of open channels above which a node that commits its own messages frees an idle one for each that it opens.
+/// They take half a megabyte, and hold little that such a node needs.
+const OPEN_ALONE_MAX: usize = 512;
 
 /// All channels this node publishes in.
 #[derive(Debug, Default)]
@@ -342,7 +347,11 @@ impl Publisher {
     ) -> Sequence {
         let publishing = &mut self.publishing;
         if !publishing.channels.contains_key(channel) {
-            if publishing.channels.len() >= env.cx.config.active_channels()
+            let mut open_max = env.cx.config.active_channels();
+            if commits_alone(env) {
+                open_max = open_max.min(OPEN_ALONE_MAX);
+            }
+            if publishing.channels.len() >= open_max
                 && let Some(idle) = publishing.idle.first().cloned()
             {
                 let load = publishing.release(&idle);

@@ -387,7 +387,7 @@ impl Publisher {
         }
         self.publishing.restart_released();
         self.publishing.congestion = Congestion::default();
-        env.broadcast.restart_local(positions);
+        env.broadcast.restart_local(&broadcast_env!(env), positions);
     }
 
     /// Returns the last message that was accepted in a channel.

@@ -3,6 +3,9 @@
 //! These are the channels that this node's archive has on disk, and the progress of consumer groups, of which only the
 //! latest values matter (docs/protocol.md section 4.8).
 //!
+//! They stay for an hour, to repair the losses of neighbors. An *isolated* node has had no neighbor for that long, or since
+//! its start, so it keeps only its most recent batches and values.
+//!
 //! Batches are dated by their *age*, which is the number of bytes that the store had taken before them.
 
 use std::collections::VecDeque;
@@ -26,10 +29,12 @@ pub(super) struct Expendable {
     archived: Vec<Channels>,
     /// The age before which all batches of the archived channels are on disk.
     synced_before: u64,
-    /// The streams to examine, each with the time at which it was queued.
-    queue: VecDeque<(Time, StreamId)>,
+    /// The streams to examine, each with the time and the store's age at which it was queued.
+    queue: VecDeque<(Time, u64, StreamId)>,
     /// The time of the last [`mark`](Self::mark).
     now: Time,
+    /// When this node last had a neighbor.
+    neighbor_seen: Option<Time>,
     /// The store's age at the times of the last `KEPT_FOR` at which it had grown.
     marks: VecDeque<(Time, u64)>,
     /// The age before which batches are older than `KEPT_FOR`.
@@ -45,20 +50,29 @@ impl Expendable {
         self.synced_before = age;
     }
 
-    /// Queues a stream for the time at which its present batches are old. Returns whether it did.
-    pub(super) fn queue(&mut self, stream: &StreamId) -> bool {
+    pub(super) const fn note_neighbor(&mut self, now: Time) {
+        self.neighbor_seen = Some(now);
+    }
+
+    pub(super) const fn is_isolated(&self) -> bool {
+        self.neighbor_seen.is_none()
+    }
+
+    /// Queues a stream for the time at which its batches up to `age` are old. Returns whether it did.
+    pub(super) fn queue(&mut self, stream: &StreamId, age: u64) -> bool {
         let is_expendable =
             self.is_archived(&stream.channel) || stream.channel.as_str().starts_with(GROUPS_PREFIX);
         if !is_expendable || self.queue.len() == QUEUED_MAX {
             return false;
         }
-        self.queue.push_back((self.now, stream.clone()));
+        self.queue.push_back((self.now, age, stream.clone()));
         true
     }
 
     /// Records that the store has reached `age` at `now`.
     pub(super) fn mark(&mut self, now: Time, age: u64) {
         self.now = now;
+        self.neighbor_seen.take_if(|seen| now.since(*seen) >= KEPT_FOR);
         if age > self.marks.back().map_or(self.old_before, |(_, last)| *last) {
             self.marks.push_back((now, age));
         }
@@ -71,16 +85,22 @@ impl Expendable {
     }
 
     /// Removes the next stream that has old batches. Also returns the age before which its batches are expendable.
-    pub(super) fn pop(&mut self) -> Option<(StreamId, u64)> {
-        if self.now.since(self.queue.front()?.0) <= KEPT_FOR {
-            return None;
+    /// Those of archived channels count as old before `unneeded_before` too.
+    pub(super) fn pop(&mut self, unneeded_before: u64) -> Option<(StreamId, u64)> {
+        let (_, _, stream) = self.queue.pop_front_if(|(queued, age, _)| {
+            self.now.since(*queued) > KEPT_FOR || *age < unneeded_before.min(self.synced_before)
+        })?;
+        if !self.is_archived(&stream.channel) {
+            return Some((stream, self.old_before));
         }
-        let (_, stream) = self.queue.pop_front()?;
-        let synced_before = if self.is_archived(&stream.channel) { self.synced_before } else { u64::MAX };
-        Some((stream, self.old_before.min(synced_before)))
+        Some((stream, self.old_before.max(unneeded_before).min(self.synced_before)))
     }
 
-    fn is_archived(&self, channel: &ChannelName) -> bool {
+    pub(super) const fn synced_before(&self) -> u64 {
+        self.synced_before
+    }
+
+    pub(super) fn is_archived(&self, channel: &ChannelName) -> bool {
         self.archived.iter().any(|kept| kept.contains(channel))
     }
 }

@@ -62,6 +62,10 @@ const VALUES_EIGHTHS: usize = 5;
 /// Divisor that gives the part of the retention budget up to which expendable batches stay, however old they are.
 const EXPENDABLE_SHARE: usize = 16;
 
+/// Divisor that gives the part of the retention budget that an isolated archive uses for recent batches, and again for
+/// values. By default it exceeds the bytes that the driver buffers before it syncs.
+const ISOLATED_SHARE: usize = 128;
+
 /// Maximum number of publishers that one eviction spares because all their batches are recent. Flow control gives no
 /// share to more than 64.
 const SPARED_MAX: usize = 64;
@@ -231,7 +235,8 @@ impl Store {
     /// retained, and on a tie the verified one. [`Proof::Link`] requires [`can_defer`](Self::can_defer).
     pub(crate) fn keep_with(&mut self, stream: &StreamId, retained: Retained, proof: Proof) {
         debug_assert!(proof == Proof::Signature || self.can_defer(&retained.batch));
-        self.keep_values(stream, &retained);
+        self.values.keep(stream, &retained, Some(self.kept));
+        self.shrink();
         let first = retained.batch.first();
         if let Some(old) = self.rings.get(stream).and_then(|ring| ring.get(first)) {
             let rank = (payloads(&retained.batch), proof == Proof::Signature);
@@ -252,7 +257,7 @@ impl Store {
         let before = ring.first_age();
         ring.insert(Entry::new(age, retained, Validity::new(proof)));
         if !ring.is_queued {
-            ring.is_queued = self.expendable.queue(stream);
+            ring.is_queued = self.expendable.queue(stream, age);
         }
         let after = ring.first_age();
         self.move_front(stream, before, after);
@@ -269,9 +274,9 @@ impl Store {
         }
     }
 
-    /// Updates only the last-value cache from a batch.
+    /// Updates only the last-value cache, from a batch that another source has.
     pub(crate) fn keep_values(&mut self, stream: &StreamId, retained: &Retained) {
-        self.values.keep(stream, retained);
+        self.values.keep(stream, retained, None);
         self.shrink();
     }
 
@@ -426,7 +431,10 @@ impl Store {
                 .fold(0, u64::saturating_add)
         };
         match part {
-            HistoryPart::Latest => self.values.is_truncated(channel),
+            HistoryPart::Latest => {
+                self.values.is_truncated(channel)
+                    || (self.values.has_released() && self.expendable.is_archived(channel))
+            }
             HistoryPart::Last(count) => listed.len() >= LISTED_MAX && messages() < u64::from(count),
             HistoryPart::Since { .. } => listed.len() >= LISTED_MAX,
         }
@@ -470,22 +478,57 @@ impl Store {
     pub(crate) fn drop_expendable(&mut self, now: Time, needed_from: impl Fn(&StreamId) -> Option<Sequence>) {
         self.expendable.mark(now, self.kept);
         while self.bytes > self.limit / EXPENDABLE_SHARE
-            && let Some((stream, before)) = self.expendable.pop()
+            && let Some((stream, before)) = self.expendable.pop(0)
         {
-            let Some(ring) = self.rings.get_mut(&stream) else { continue };
-            let needed = needed_from(&stream).into_iter().chain(self.awaited.get(&stream).copied()).min();
-            let front = ring.first_age();
-            let mut has_more = false;
-            let bytes = ring.retain(|Entry { age, retained: Retained { batch, .. }, .. }| {
-                if *age >= before || needed.is_some_and(|needed| batch.last() >= needed) {
-                    has_more = true;
-                    return true;
-                }
-                batch.keys().any(|(sequence, _)| self.values.get(&stream, sequence).is_some())
-            });
-            ring.is_queued = has_more && self.expendable.queue(&stream);
-            self.note_removed(&stream, front, bytes);
+            self.drop_before(&stream, before, needed_from(&stream));
         }
+    }
+
+    pub(crate) const fn note_neighbor(&mut self, now: Time) {
+        self.expendable.note_neighbor(now);
+    }
+
+    /// Returns whether this node has had no neighbor for an hour, or since its start.
+    pub(crate) const fn is_isolated(&self) -> bool {
+        self.expendable.is_isolated()
+    }
+
+    /// If this node is isolated, drops the values that its archive has on disk, except the most recent ones and those
+    /// that are not dated before `wall_ms`.
+    pub(crate) fn release_values(&mut self, wall_ms: u64) {
+        if self.expendable.is_isolated() {
+            let limit = self.limit / ISOLATED_SHARE;
+            self.values.release(limit, self.expendable.synced_before(), |channel, published_ms| {
+                published_ms < wall_ms && self.expendable.is_archived(channel)
+            });
+        }
+    }
+
+    /// Like [`release_values`](Self::release_values), for batches. See also [`drop_expendable`](Self::drop_expendable).
+    pub(crate) fn release_batches(&mut self, needed_from: impl Fn(&StreamId) -> Option<Sequence>) {
+        let recent_from = self.kept.saturating_sub((self.limit / ISOLATED_SHARE) as u64);
+        while self.expendable.is_isolated()
+            && let Some((stream, before)) = self.expendable.pop(recent_from)
+        {
+            self.drop_before(&stream, before, needed_from(&stream));
+        }
+    }
+
+    /// Drops a stream's batches that are older than the age `before`, have no latest value, and precede `needed`.
+    fn drop_before(&mut self, stream: &StreamId, before: u64, needed: Option<Sequence>) {
+        let Some(ring) = self.rings.get_mut(stream) else { return };
+        let needed = needed.into_iter().chain(self.awaited.get(stream).copied()).min();
+        let front = ring.first_age();
+        let mut has_more = false;
+        let bytes = ring.retain(|Entry { age, retained: Retained { batch, .. }, .. }| {
+            if *age >= before || needed.is_some_and(|needed| batch.last() >= needed) {
+                has_more = true;
+                return true;
+            }
+            batch.keys().any(|(sequence, _)| self.values.get(stream, sequence).is_some())
+        });
+        ring.is_queued = has_more && self.expendable.queue(stream, self.kept);
+        self.note_removed(stream, front, bytes);
     }
 
     /// Evicts the least recently updated streams if there are more than `streams_max`. Each stream costs memory beyond its

@@ -40,6 +40,8 @@ struct Value {
     /// verify the batch's signature.
     retained: Retained,
     turn: u64,
+    /// The store's age when it took the value's batch, or `None` if it took only the value.
+    age: Option<u64>,
 }
 
 impl Value {
@@ -77,6 +79,10 @@ pub(crate) struct Values {
     evicted: EvictedKeys,
     /// The publish times of values that other members have but this node does not store.
     unstored: BTreeMap<(ChannelName, Bytes), u64>,
+    /// The turn of the first value that [`release`](Self::release) has not examined.
+    examined_before: u64,
+    /// The latest publish time of a released value.
+    released_ms: Option<u64>,
 }
 
 impl Values {
@@ -90,6 +96,8 @@ impl Values {
             messages: BTreeMap::new(),
             evicted: EvictedKeys::default(),
             unstored: BTreeMap::new(),
+            examined_before: 0,
+            released_ms: None,
         }
     }
 
@@ -98,7 +106,7 @@ impl Values {
     }
 
     /// Stores the messages of a batch that are the latest values of their keys.
-    pub(super) fn keep(&mut self, stream: &StreamId, retained: &Retained) {
+    pub(super) fn keep(&mut self, stream: &StreamId, retained: &Retained, age: Option<u64>) {
         let batch = &retained.batch;
         for (sequence, key) in batch.keys() {
             let old = self.channels.get(&stream.channel).and_then(|values| values.get(key));
@@ -117,8 +125,11 @@ impl Values {
                 self.note_publish_time(&stream.channel, key, batch.published_ms());
                 continue;
             }
+            let retained = Retained { batch, ..*retained };
+            let value = Value { stream: stream.clone(), sequence, retained, turn: self.next, age };
+            self.next += 1;
             // The key is a slice of the original frame, which it must not keep alive.
-            self.insert(stream, sequence, Bytes::copy_from_slice(key), Retained { batch, ..*retained });
+            self.insert(Bytes::copy_from_slice(key), value);
         }
         while self.bytes > self.limit {
             let Some((_, (channel, key))) = self.turns.pop_first() else { return };
@@ -131,6 +142,32 @@ impl Values {
             }
             self.remove(&channel, &key);
         }
+    }
+
+    /// Removes the oldest values whose channel and publish time `is_expendable` accepts, until `limit` bytes are left or
+    /// the next value is not older than the age `synced_before`. They do not count as evicted, because an archive has them.
+    pub(super) fn release(
+        &mut self,
+        limit: usize,
+        synced_before: u64,
+        is_expendable: impl Fn(&ChannelName, u64) -> bool,
+    ) {
+        while self.bytes > limit
+            && let Some((turn, (channel, key))) = self.turns.range(self.examined_before..).next()
+            && let Some(value) = self.value_of(channel, key)
+            && value.age < Some(synced_before)
+        {
+            let published_ms = value.published_ms();
+            self.examined_before = turn + 1;
+            if is_expendable(channel, published_ms) {
+                self.released_ms = self.released_ms.max(Some(published_ms));
+                self.remove(&channel.clone(), &key.clone());
+            }
+        }
+    }
+
+    pub(super) const fn has_released(&self) -> bool {
+        self.released_ms.is_some()
     }
 
     /// Returns the publish time to assign to a new value of `key`. The result is `wall_ms`, or a later time
@@ -146,7 +183,9 @@ impl Values {
         let unstored =
             (!self.unstored.is_empty()).then(|| (stream.channel.clone(), Bytes::copy_from_slice(key)));
         let after_unkept = unstored.and_then(|key| self.unstored.get(&key)).map(|ms| ms.saturating_add(1));
-        wall_ms.max(after_known.max(after_unkept).unwrap_or_default())
+        // This exceeds `wall_ms` only if the clock has been set back.
+        let after_released = self.released_ms.map(|ms| ms.saturating_add(1));
+        wall_ms.max(after_known.max(after_unkept).max(after_released).unwrap_or_default())
     }
 
     /// Returns the publish time of the previous value of `key`, if the publisher of `stream` wrote that
@@ -197,16 +236,14 @@ impl Values {
         channels.flat_map(|(_, values)| values).map(|(key, value)| (key, &value.stream, &value.retained))
     }
 
-    fn insert(&mut self, stream: &StreamId, sequence: Sequence, key: Bytes, retained: Retained) {
-        self.remove(&stream.channel, &key);
-        self.evicted.remove(&stream.channel, &key);
-        let turn = self.next;
-        self.next += 1;
-        let value = Value { stream: stream.clone(), sequence, retained, turn };
+    fn insert(&mut self, key: Bytes, value: Value) {
+        let channel = value.stream.channel.clone();
+        self.remove(&channel, &key);
+        self.evicted.remove(&channel, &key);
         self.bytes += value.cost(&key);
-        self.turns.insert(turn, (stream.channel.clone(), key.clone()));
-        self.messages.insert((stream.clone(), sequence), key.clone());
-        self.channels.entry(stream.channel.clone()).or_default().insert(key, Box::new(value));
+        self.turns.insert(value.turn, (channel.clone(), key.clone()));
+        self.messages.insert((value.stream.clone(), value.sequence), key.clone());
+        self.channels.entry(channel).or_default().insert(key, Box::new(value));
     }
 
     fn remove(&mut self, channel: &ChannelName, key: &Bytes) {

@@ -1,6 +1,6 @@
 //! The channels that this listener publishes in, and the task that renews its node's epoch to free them.
 //!
-//! A node may use a limited number of channels in one epoch. Once half are used, new topics share the overflow channel
+//! A node may use a limited number of channels in one epoch. Once many are used, new topics share the overflow channel
 //! if they can. When none is left, or most are unused, the node rejoins the mesh in a new epoch.
 
 use std::collections::HashMap;
@@ -10,7 +10,6 @@ use std::time::Duration;
 use mqtt_proto::TopicName;
 use peerchannel::membership::Epoch;
 use peerchannel::{Channel, Mesh};
-use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::shared::Shared;
@@ -18,12 +17,18 @@ use crate::engine::{Placement, Rejection};
 use crate::message::{self, Position};
 use crate::topic::{self, OVERFLOW_CHANNEL};
 
-/// Number of channels after which most new topics share the overflow channel. It is half of what a node may use in
-/// one epoch, by default.
+/// Number of channels after which most new topics share the overflow channel. Every member remembers each
+/// channel, so topics that are used once, such as those of replies, must not get one for ever.
 const USUAL_CHANNELS_MAX: usize = 16_384;
 
-/// Number of channels after which no topic gets its own. The rest is for records and consumer groups.
-const CHANNELS_MAX: usize = 30_720;
+/// The part of the node's channels, as a divisor, that is left for records and consumer groups.
+const RESERVED_SHARE: usize = 16;
+
+/// Interval at which the node's limit is read. It changes when a member of an earlier release comes or goes.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Number of topics whose channels are cached.
+const RECENT_MAX: usize = 3072;
 
 /// Time without a message after which a channel counts as unused.
 const UNUSED_AFTER: Duration = Duration::from_hours(1);
@@ -37,11 +42,16 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) struct Targets {
     mesh: Mesh,
-    /// The topics that have their own channel.
-    own: HashMap<TopicName, Target>,
+    /// The hashes of the topics that have their own channel, each with whether it was used since the last sweep.
+    own: HashMap<u64, bool>,
+    /// The channels of some of those topics.
+    recent: HashMap<TopicName, Target>,
+    /// The number of channels after which no topic gets its own.
+    own_max: usize,
     overflow: Target,
     is_renewing: bool,
-    exhausted: Arc<Notify>,
+    /// Whether a topic has found no channel since the last review.
+    is_exhausted: bool,
 }
 
 /// A channel that this listener publishes in.
@@ -49,22 +59,20 @@ pub(super) struct Target {
     pub(super) channel: Channel,
     /// The hash of this node's stream in the channel, and the epoch that it is valid for.
     stream: Option<(Epoch, u64)>,
-    is_in_use: bool,
 }
 
 impl Target {
-    fn new(channel: Channel) -> Self {
-        Self { channel, stream: None, is_in_use: false }
+    const fn new(channel: Channel) -> Self {
+        Self { channel, stream: None }
     }
 
-    /// Returns whether a message is in the stream that this listener has last published in here.
+    /// Returns whether a message is known to be in the stream that this listener has last published in here.
     pub(super) fn contains(&self, id: Position) -> bool {
         self.stream.is_some_and(|(_, series)| series == id.series)
     }
 
     /// Records a publish, and returns the hash that names its stream.
     pub(super) fn note_published(&mut self, mesh: &Mesh, epoch: Epoch, name: &str) -> u64 {
-        self.is_in_use = true;
         self.stream.take_if(|(known, _)| *known != epoch);
         self.stream.get_or_insert_with(|| (epoch, message::series(mesh.node_id(), epoch, name))).1
     }
@@ -75,9 +83,11 @@ impl Targets {
         Self {
             mesh: mesh.clone(),
             own: HashMap::new(),
+            recent: HashMap::new(),
+            own_max: own_max(mesh),
             overflow: Target::new(mesh.channel(OVERFLOW_CHANNEL)),
             is_renewing: false,
-            exhausted: Arc::default(),
+            is_exhausted: false,
         }
     }
 
@@ -86,56 +96,92 @@ impl Targets {
         topic: &TopicName,
         placement: Placement,
     ) -> Result<&mut Target, Rejection> {
-        let used = self.own.len();
-        match placement {
-            _ if self.is_renewing => return Err(Rejection::Busy),
-            Placement::Overflow => return Ok(&mut self.overflow),
-            Placement::Usual if used >= USUAL_CHANNELS_MAX && !self.own.contains_key(topic) => {
+        if self.is_renewing {
+            return Err(Rejection::Busy);
+        }
+        if placement == Placement::Overflow {
+            return Ok(&mut self.overflow);
+        }
+        if !self.recent.contains_key(topic) {
+            self.admit(topic, placement)?;
+            if self.recent.len() == RECENT_MAX {
+                self.recent.clear();
+            }
+        }
+        let new = || Target::new(self.mesh.channel(topic::channel_of(topic)));
+        Ok(self.recent.entry(topic.clone()).or_insert_with(new))
+    }
+
+    /// Records that a topic's own channel is in use, unless it has none yet and may not get one.
+    fn admit(&mut self, topic: &str, placement: Placement) -> Result<(), Rejection> {
+        let hash = message::hash(&[topic.as_bytes()]);
+        if !self.own.contains_key(&hash) {
+            let used = self.own.len();
+            if placement == Placement::Usual && used >= USUAL_CHANNELS_MAX.min(self.own_max) {
                 return Err(Rejection::Crowded);
             }
-            Placement::Reserve if used >= CHANNELS_MAX && !self.own.contains_key(topic) => {
-                self.exhausted.notify_one();
+            if used >= self.own_max {
+                self.is_exhausted = true;
                 return Err(Rejection::Busy);
             }
-            Placement::Usual | Placement::Reserve => {}
-        }
-        let new = || {
             if used + 1 == USUAL_CHANNELS_MAX {
                 tracing::warn!(
-                    "clients have published on {USUAL_CHANNELS_MAX} topics: further ones share the channel \"~\""
+                    "clients have published on {USUAL_CHANNELS_MAX} topics: further ones share the channel \"~\", \
+                     unless they are retained"
                 );
             }
-            Target::new(self.mesh.channel(topic::channel_of(topic)))
-        };
-        Ok(self.own.entry(topic.clone()).or_insert_with(new))
+        }
+        self.own.insert(hash, true);
+        Ok(())
+    }
+
+    /// Sets the limit, and returns whether it is exceeded, or keeps a topic waiting.
+    fn review(&mut self, own_max: usize) -> bool {
+        self.own_max = own_max;
+        let is_exhausted = std::mem::take(&mut self.is_exhausted);
+        self.own.len() + usize::from(is_exhausted) > own_max
     }
 
     /// Returns whether new topics overflow although most channels were unused since the last call.
     fn sweep(&mut self) -> bool {
+        self.recent.clear();
         let mut in_use = 0;
-        for target in self.own.values_mut() {
-            in_use += usize::from(std::mem::take(&mut target.is_in_use));
+        for is_in_use in self.own.values_mut() {
+            in_use += usize::from(std::mem::take(is_in_use));
         }
         self.own.len() >= USUAL_CHANNELS_MAX && in_use < USUAL_CHANNELS_MAX / 2
     }
 }
 
 pub(super) async fn run(shared: Arc<Shared>) {
-    let exhausted = shared.with(|engine| engine.uplink().targets().exhausted.clone());
+    let mut sweep_at = Instant::now() + UNUSED_AFTER;
+    let mut earliest = Instant::now();
     loop {
-        let has_timed_out = timeout(UNUSED_AFTER, exhausted.notified()).await.is_err();
+        sleep(REVIEW_INTERVAL).await;
+        let now = Instant::now();
+        if shared.mesh().is_online() && now < earliest {
+            continue;
+        }
+        let is_sweep_due = now >= sweep_at;
+        if is_sweep_due {
+            sweep_at = now + UNUSED_AFTER;
+        }
+        let own_max = own_max(shared.mesh());
         let is_due = shared.with(|engine| {
             let targets = engine.uplink().targets();
-            targets.own.len() >= CHANNELS_MAX || (has_timed_out && targets.sweep())
+            targets.review(own_max) || (is_sweep_due && targets.sweep())
         });
         if is_due {
             renew(&shared).await;
-            let earliest = Instant::now() + RENEWAL_INTERVAL;
-            while shared.mesh().is_online() && Instant::now() < earliest {
-                sleep(Duration::from_secs(1)).await;
-            }
+            earliest = Instant::now() + RENEWAL_INTERVAL;
+            sweep_at = Instant::now() + UNUSED_AFTER;
         }
     }
+}
+
+fn own_max(mesh: &Mesh) -> usize {
+    let channels_max = mesh.channels_max();
+    channels_max - channels_max / RESERVED_SHARE
 }
 
 /// Pauses publishing meanwhile, because the mesh would give a message in flight another position than sessions know.
@@ -148,6 +194,7 @@ async fn renew(shared: &Shared) {
         if let Ok(Ok(epoch)) = renewed {
             tracing::info!("the MQTT listener has rejoined the mesh, to publish in new channels");
             engine.uplink().targets().own = HashMap::new();
+            engine.uplink().targets().recent.clear();
             engine.status().set_epoch(epoch.get());
             engine.announce();
         }

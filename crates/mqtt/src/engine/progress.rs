@@ -20,7 +20,7 @@ use crate::record::ProgressRecord;
 const LIVE_MARGIN_MS: u64 = 10_000;
 const REPLAY_MARGIN_MS: u64 = 60_000;
 
-/// Maximum number of marks in memory, which is the default limit of streams in a mesh, and in a record.
+/// Maximum number of marks in memory and in a record (guesses).
 const MARKS_MAX: usize = 65_536;
 const SAVED_MARKS_MAX: usize = 16_384;
 

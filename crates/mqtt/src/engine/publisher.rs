@@ -62,7 +62,7 @@ pub(crate) trait Uplink {
 /// The channel for a topic that this listener has not published in yet. A node has a limited number of channels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Placement {
-    /// Its own, unless the listener has used half of them.
+    /// Its own, unless the listener has used many.
     Usual,
     /// Its own.
     Reserve,

@@ -263,25 +263,25 @@ async fn listener_needs_a_standalone_node() {
     assert!(matches!(Broker::start(&mesh, BrokerOptions::default()).await, Err(StartError::NotStandalone)));
 }
 
+#[tokio::test(start_paused = true)]
+async fn retained_topics_are_not_limited_by_the_channels_of_a_join() {
+    let mut site = Site::new();
+    site.config.mesh.streams_max = 512;
+    let listener = site.listener(None).await;
+    let mut absent = Client::subscriber(&listener, persistent("absent"), "new", Level1).await;
+    absent.publish("new", "before", Level1).await;
+    drop(absent);
+    let (mut client, epoch) = (Client::connect(&listener, clean("client")).await, listener.mesh.epoch());
+    for number in 0..2 * listener.mesh.channels_max() {
+        client.retain(&number.to_string(), "").await;
+    }
+    assert!(listener.mesh.epoch() > epoch);
+    client.retain("new", "after").await;
+    assert_eq!(Client::resume(&listener, "absent").await.rest().await, ["before", "after"]);
+}
+
 mod full {
     use super::*;
-
-    #[tokio::test(start_paused = true)]
-    #[ignore = "large"]
-    async fn retained_topics_are_not_limited_by_the_channels_of_a_join() {
-        let mut site = Site::new();
-        let listener = site.listener(None).await;
-        let mut absent = Client::subscriber(&listener, persistent("absent"), "new", Level1).await;
-        absent.publish("new", "before", Level1).await;
-        drop(absent);
-        let (mut client, epoch) = (Client::connect(&listener, clean("client")).await, listener.mesh.epoch());
-        for number in 0..33_000 {
-            client.retain(&number.to_string(), "").await;
-        }
-        assert!(listener.mesh.epoch() > epoch);
-        client.retain("new", "after").await;
-        assert_eq!(Client::resume(&listener, "absent").await.rest().await, ["before", "after"]);
-    }
 
     #[tokio::test(start_paused = true)]
     #[ignore = "large"]

@@ -60,6 +60,33 @@ async fn deleted_message_does_not_return_while_the_values_are_listed_again() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn cluster_takes_more_retained_topics_than_a_listener_has_channels() {
+    let mut site = Site::new();
+    site.config.mesh.streams_max = 1024;
+    let (first, second) = (site.stored().await, site.stored().await);
+    assert!(first.mesh.channels_max() < TOPICS);
+    let mut historian = Client::subscriber(&second, clean("historian"), "site/#", Level0).await;
+    retain_many(&mut Client::connect(&first, clean("gateway")).await, TOPICS, "value").await;
+    assert_eq!(historian.rest().await.len(), TOPICS);
+    assert_eq!([first.stats().retained, second.stats().retained], [TOPICS as u64; 2]);
+    assert_eq!(first.stats().disconnected + first.stats().lost + second.stats().lost, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn listener_that_joins_gets_the_retained_messages_that_a_lone_one_has_only_on_disk() {
+    let mut site = Site::new();
+    let first = site.stored().await;
+    let payload = "x".repeat(4000);
+    retain_many(&mut Client::connect(&first, clean("gateway")).await, TOPICS, &payload).await;
+    wait(5).await;
+    assert!(first.mesh.stats().await.unwrap().mesh.retained_bytes < TOPICS * payload.len());
+    for second in [site.listener(None).await, site.stored().await] {
+        let mut panel = Client::subscriber(&second, clean("panel"), "site/#", Level0).await;
+        assert_eq!(panel.rest().await.len(), TOPICS);
+    }
+}
+
 mod full {
     use super::*;
 

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::time::{Duration, UNIX_EPOCH};
 
 use peerchannel::store::{Limits, SimulatedDisk, StoreOptions};
-use peerchannel::{Join, Mesh};
+use peerchannel::{Config, Join, Mesh};
 use peerchannel_mqtt::{Broker, BrokerOptions, MosquittoConf};
 use peerchannel_simnet::{Conditions, Network};
 use tokio::time::{Instant, sleep};
@@ -14,6 +14,8 @@ pub(crate) struct Site {
     pub(crate) network: Network,
     /// The limits of all topics in the stores of new listeners.
     pub(crate) limits: Option<Limits>,
+    /// The configuration of new nodes.
+    pub(crate) config: Config,
     began: Instant,
     addresses: Vec<SocketAddr>,
 }
@@ -61,7 +63,13 @@ impl Site {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
         let network = Network::new(1, conditions, |_, _| Duration::from_millis(5));
-        Self { network, limits: None, began: Instant::now(), addresses: Vec::new() }
+        Self {
+            network,
+            limits: None,
+            config: Config::default(),
+            began: Instant::now(),
+            addresses: Vec::new(),
+        }
     }
 
     /// Prepares a node that knows the addresses of all earlier ones.
@@ -76,7 +84,8 @@ impl Site {
         let (address, began) = (([10, 0, 0, self.addresses.len() as u8 + 1], 1).into(), self.began);
         self.addresses.push(address);
         let clock = move || UNIX_EPOCH + Duration::from_secs(1_800_000_000) + began.elapsed();
-        Mesh::join("mqtt").socket(self.network.socket(address)).resolver(resolver).wall_clock(clock)
+        let join = Mesh::join("mqtt").config(self.config.clone());
+        join.socket(self.network.socket(address)).resolver(resolver).wall_clock(clock)
     }
 
     /// Starts the node of a listener.

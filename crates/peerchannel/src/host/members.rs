@@ -163,6 +163,11 @@ impl<'a> Members<'a> {
         self.0.upgrade().is_some_and(|core| !core.admit_caller())
     }
 
+    /// See [`Node::channels_max`].
+    pub(crate) fn channels_max(&self) -> usize {
+        self.read(|core, _| core.channels_max())
+    }
+
     /// Returns whether this node has removed a member because of its certificate.
     pub(crate) fn has_expelled(&self, node: NodeId) -> bool {
         self.read(|core, _| core.has_expelled(node))

@@ -79,8 +79,8 @@ impl Broadcast {
         self.streams.local().acked_by(id, channel)
     }
 
-    pub(crate) fn restart_local(&mut self, positions: Vec<(ChannelName, Sequence)>) {
-        self.streams.restart_local(positions);
+    pub(crate) fn restart_local(&mut self, env: &Env<'_>, positions: Vec<(ChannelName, Sequence)>) {
+        self.streams.restart_local(env, positions);
         self.seeding.clear_batches();
     }
 

@@ -46,16 +46,19 @@ pub(super) struct DormantStreams {
     /// The number of runs, each one epoch of one publisher, that have an ended stream here.
     ended_runs: usize,
     streams_max: usize,
+    /// The limit of the ended streams. The silent ones have no lower limit, because their eviction bars their publisher.
+    ended_max: usize,
     ended_runs_max: usize,
 }
 
 impl DormantStreams {
-    pub(super) fn new(streams_max: usize, ended_runs_max: usize) -> Self {
+    pub(super) fn new(streams_max: usize, ended_max: usize, ended_runs_max: usize) -> Self {
         Self {
             streams: BTreeMap::new(),
             by_age: Default::default(),
             ended_runs: 0,
             streams_max,
+            ended_max,
             ended_runs_max,
         }
     }
@@ -72,8 +75,9 @@ impl DormantStreams {
 
     /// Removes and returns the oldest stream, if a limit is exceeded.
     pub(super) fn evict(&mut self) -> Option<(StreamId, Dormant)> {
-        let (_, oldest) = if self.ended_runs > self.ended_runs_max {
-            self.by_age[Cause::Ended as usize].first()?
+        let ended = &self.by_age[Cause::Ended as usize];
+        let (_, oldest) = if self.ended_runs > self.ended_runs_max || ended.len() > self.ended_max {
+            ended.first()?
         } else if self.streams.len() > self.streams_max {
             self.by_age.iter().filter_map(BTreeSet::first).min()?
         } else {
@@ -111,7 +115,7 @@ impl DormantStreams {
     }
 
     pub(super) fn is_half_full(&self) -> bool {
-        self.streams.len() >= self.streams_max / 2
+        self.streams.len() >= self.ended_max / 2
     }
 
     pub(super) fn get(&self, id: &StreamId) -> Option<&Dormant> {

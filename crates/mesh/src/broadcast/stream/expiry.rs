@@ -19,8 +19,8 @@ use crate::time::Time;
 /// It is dormant afterwards.
 pub(crate) const ENDED_STREAM_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// Time for which a stream is retained after its publisher's epoch has ended, if the stream table is more
-/// than half full or has more than [`ENDED_MAX`] ended streams.
+/// Time for which a stream is retained after its publisher's epoch has ended, if the stream table is crowded
+/// or has more than [`ENDED_MAX`] ended streams.
 pub(crate) const ENDED_STREAM_LIFETIME_CROWDED: Duration = Duration::from_secs(120);
 
 /// Number of ended streams above which they leave the table early, since timers and new links visit all of it (a guess).
@@ -137,7 +137,7 @@ impl StreamTable {
         inbound: &Inbound,
         ended_count: usize,
     ) -> Option<Duration> {
-        let crowded = self.len() > env.cx.config.streams_max / 2;
+        let crowded = self.len() > env.cx.config.past_streams_max() / 2;
         if inbound.over || stream.origin == env.cx.me.node {
             // A stream stays while it lacks messages, or while this node offers it because digests omit it.
             let is_surplus = ended_count > ENDED_MAX && inbound.is_idle() && self.selection.includes(stream);

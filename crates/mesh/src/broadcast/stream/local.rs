@@ -32,6 +32,8 @@ pub(crate) struct LocalStreams {
     streams: BTreeMap<ChannelName, LocalStream>,
     /// The last message that each neighbor has acknowledged, by channel.
     acked: PerLink<BTreeMap<ChannelName, Sequence>>,
+    /// The last message that the application has consumed, in the streams in which it lags.
+    consumed: BTreeMap<StreamId, Sequence>,
 }
 
 impl LocalStreams {
@@ -45,10 +47,15 @@ impl LocalStreams {
         }
     }
 
-    pub(super) fn restart(&mut self, positions: Vec<(ChannelName, Sequence)>) {
+    /// Starts a new epoch. Returns the committed position and the timeline of each stream that has ended.
+    pub(super) fn restart(
+        &mut self,
+        positions: Vec<(ChannelName, Sequence)>,
+    ) -> impl Iterator<Item = (ChannelName, Sequence, Timeline)> + use<> {
         let restarted =
             |(channel, sent)| (channel, LocalStream { sent, advertised: sent, ..LocalStream::default() });
-        self.streams = positions.into_iter().map(restarted).collect();
+        let ended = std::mem::replace(&mut self.streams, positions.into_iter().map(restarted).collect());
+        ended.into_iter().map(|(channel, stream)| (channel, stream.committed, stream.timeline))
     }
 
     pub(crate) fn note_committed(&mut self, now: Time, channel: &ChannelName, through: Sequence) {
@@ -56,6 +63,19 @@ impl LocalStreams {
             stream.committed = through;
             stream.timeline.record(Moment::at(now), through);
         }
+    }
+
+    pub(super) fn set_consumed(&mut self, stream: &StreamId, through: Option<Sequence>) {
+        match through {
+            Some(through) if self.streams.contains_key(&stream.channel) => {
+                self.consumed.insert(stream.clone(), through);
+            }
+            _ => _ = self.consumed.remove(stream),
+        }
+    }
+
+    pub(super) fn consumed(&self, stream: &StreamId) -> Option<Sequence> {
+        self.consumed.get(stream).copied()
     }
 
     /// Records that a neighbor has acknowledged this node's own messages in `channel` up to `through`.

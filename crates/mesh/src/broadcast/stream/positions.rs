@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use peerchannel_wire::{ChannelName, Epoch, Features, Fingerprint, NodeId, Sequence, StreamId};
 
+use super::dormant::{Cause, Dormant};
 use super::expiry::has_ended;
 use super::table::StreamTable;
 use crate::broadcast::env::Env;
@@ -49,8 +50,16 @@ impl StreamTable {
 
     /// Resets this node's own streams for a new epoch. The stream of each listed channel continues after the
     /// given sequence.
-    pub(crate) fn restart_local(&mut self, positions: Vec<(ChannelName, Sequence)>) {
-        self.local.restart(positions);
+    ///
+    /// The streams of the current epoch become dormant if neighbors may advertise them. This node would otherwise take
+    /// them for unknown ones, and pull them all.
+    pub(crate) fn restart_local(&mut self, env: &Env<'_>, positions: Vec<(ChannelName, Sequence)>) {
+        for (channel, position, timeline) in self.local.restart(positions) {
+            if position > Sequence::ZERO && !env.store.is_isolated() {
+                let dormant = Dormant { position, unfetched: Sequence::ZERO, timeline, cause: Cause::Ended };
+                self.insert_dormant(&env.cx.own_stream(&channel), dormant);
+            }
+        }
         self.fingerprint = None;
     }
 

@@ -14,9 +14,12 @@ use crate::output::{Delivery, DeliveryLane, GapReason, PastItem};
 use crate::store::{Retained, Store};
 
 impl StreamTable {
-    /// Records the position of the application in a stream. Returns `false` if the stream is unknown.
+    /// Records the position of the application in a stream. Returns `false` unless it is a known stream of another member.
     pub(crate) fn record_consumed(&mut self, stream: &StreamId, through: Option<Sequence>) -> bool {
-        let Some(inbound) = self.table.get_mut(stream) else { return false };
+        let Some(inbound) = self.table.get_mut(stream) else {
+            self.local.set_consumed(stream, through);
+            return false;
+        };
         inbound.consumed = through;
         true
     }
@@ -26,7 +29,8 @@ impl StreamTable {
     pub(crate) fn needed_from(&self, cx: &Context, stream: &StreamId) -> Option<Sequence> {
         if cx.is_own(stream) {
             let committed = self.local.committed(&stream.channel).map(|(position, _)| position);
-            return Some(committed.unwrap_or_default().next());
+            let committed = committed.unwrap_or_default();
+            return Some(self.local.consumed(stream).map_or(committed, |at| at.min(committed)).next());
         }
         self.get(stream)?.consumed().map(Sequence::next)
     }

@@ -120,7 +120,7 @@ impl StreamTable {
             skipped: false,
             reports: RecentReports::default(),
             floors: Floors::new(runs_max),
-            dormant: DormantStreams::new(config.streams_max, runs_max),
+            dormant: DormantStreams::new(config.streams_max, config.past_streams_max(), runs_max),
             evicted: None,
             forgotten: None,
             evicted_epochs: BTreeMap::new(),

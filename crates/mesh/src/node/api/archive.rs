@@ -90,6 +90,9 @@ impl Node {
     /// whole batch, use [`retain`](Self::retain).
     pub fn retain_values(&mut self, logged: &LoggedBatch) {
         self.store.keep_values(&logged.stream, &replayed(logged));
+        if self.cx.config.standalone {
+            self.store.release_values(self.cx.me.wall_ms);
+        }
     }
 
     /// Records the publish time of a verified keyed value, without retaining the value itself. Any value that
@@ -123,7 +126,8 @@ impl Node {
     /// Makes this archive confirm a message in `channels` only once it is on disk, while no other neighbor is a
     /// custodian. The driver must then call [`note_synced`](Self::note_synced) after each sync.
     ///
-    /// Old messages of these channels leave retention once they are on disk.
+    /// Old messages of these channels leave retention once they are on disk. So do all but the most recent messages and
+    /// values, if this node is [standalone](crate::Config::standalone) and has had no neighbor for an hour.
     pub fn confirm_when_synced(&mut self, channels: Vec<Channels>) {
         self.store.set_archived(channels.clone());
         self.publish.unsynced_mut().set_channels(channels);
@@ -134,6 +138,10 @@ impl Node {
     pub fn note_synced(&mut self, now: Time, unsynced: impl Fn(&StreamId) -> Option<Sequence>) {
         self.publish.on_synced(&mut publish_env!(self), unsynced);
         self.store.note_synced(self.publish.unsynced_mut().positions());
+        if self.cx.config.standalone {
+            self.store.release_values(self.cx.wall_ms(now));
+            self.store.release_batches(|stream| self.broadcast.streams().needed_from(&self.cx, stream));
+        }
         self.dispatch(now);
     }
 

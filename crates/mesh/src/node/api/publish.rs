@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerchannel_wire::{ChannelName, LoggedBatch, Position, Predecessor, Sequence, StreamId};
+use peerchannel_wire::{ChannelName, Features, LoggedBatch, Position, Predecessor, Sequence, StreamId};
 
+use crate::config::FEW_STREAMS_MAX;
 use crate::node::Node;
 use crate::publish::{Priority, Role, TooManyCounts, Unsent, publish_env};
 use crate::publish_error::{PublishError, Published};
@@ -21,6 +22,17 @@ impl Node {
         self.publish.send_waiting(&mut publish_env!(self), now);
         self.dispatch(now);
         self.cx.outputs.len() > before || self.publish.has_signed()
+    }
+
+    /// Returns the number of channels that this node can use in one epoch without exceeding its own limit, or the
+    /// default limit of a neighbor that runs an earlier release.
+    #[must_use]
+    pub fn channels_max(&self) -> usize {
+        let own = self.cx.config.channels_per_join();
+        if self.links.flooding().all(|link| link.features.contains(Features::MANY_STREAMS)) {
+            return own;
+        }
+        own.min(FEW_STREAMS_MAX / 2)
     }
 
     /// Makes this node hold each of its own batches after signing it, instead of sending it at once. From now

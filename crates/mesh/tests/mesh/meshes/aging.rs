@@ -223,6 +223,30 @@ fn archive_drops_old_messages_from_memory_only_once_they_are_on_disk() {
 }
 
 #[test]
+fn standalone_archive_keeps_only_its_recent_messages_after_an_hour_without_a_neighbor() {
+    let mut config = small();
+    config.standalone = true;
+    let mut world = mesh(2, &config);
+    world.with(0, |node, now| {
+        node.confirm_when_synced(vec![Channels::One(channel("c"))]);
+        node.set_archive(now);
+    });
+    let fill_and_sync = |world: &mut World| {
+        let before = retained(world, 0, "c");
+        fill(world, 0, "c", "");
+        assert_eq!(retained(world, 0, "c"), before + 200);
+        assert!(!world.node(0).take_retained().is_empty());
+        world.with(0, |node, now| node.note_synced(now, |_| None));
+        retained(world, 0, "c")
+    };
+    world.with(1, Node::leave);
+    world.run_for(HOUR / 2);
+    assert_eq!(fill_and_sync(&mut world), 200);
+    world.run_for(HOUR);
+    assert!((1..10).contains(&fill_and_sync(&mut world)));
+}
+
+#[test]
 fn members_keep_only_the_latest_of_a_groups_old_checkpoints() {
     let mut world = mesh(2, &small());
     fill(&mut world, 1, "$groups/g", "progress");

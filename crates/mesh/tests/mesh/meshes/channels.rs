@@ -188,6 +188,27 @@ fn released_channel_restarts_in_new_epoch() {
 }
 
 #[test]
+fn publisher_that_rejoins_does_not_pull_its_own_earlier_streams() {
+    let mut world = settled(World::full(2, &limited(2, 64)));
+    publish(&mut world, 0, 0..30, 8);
+    expect(&mut world, 1..2, 30);
+    world.with(0, |node, now| assert!(node.rejoin(now, Epoch::new(2).unwrap(), None)));
+    world.run_for(60 * SECOND);
+    assert_eq!(world.node(0).stats().streams, 0);
+    assert!(!world.saw(0, |event| matches!(event, Event::Gap { .. } | Event::Incomplete { .. })));
+}
+
+#[test]
+fn channels_max_follows_the_default_limit_of_an_earlier_neighbor() {
+    let mut world = World::new(3, &Config::default());
+    world.features = |index| if index == 2 { !Features::MANY_STREAMS } else { Features::SUPPORTED };
+    let mut world = started(world);
+    assert_eq!(world.node(0).channels_max(), 32_768);
+    leave(&mut world, 2);
+    assert_eq!(world.node(0).channels_max(), 262_144);
+}
+
+#[test]
 fn member_that_missed_many_channels_catches_up_with_a_warning() {
     let mut world = settled(World::full(3, &limited(4, 64)));
     world.cut.extend([(0, 2), (2, 0), (1, 2), (2, 1)]);

@@ -111,6 +111,14 @@ impl Mesh {
         self.driver.info().max_message()
     }
 
+    /// Returns the number of channels in which this node can publish until it rejoins: half of
+    /// [`streams_max`](crate::MeshConfig::streams_max), and at most 32,768 while a neighbor runs release 0.4.0 or an
+    /// earlier one. Returns 0 once this node has left.
+    #[must_use]
+    pub fn channels_max(&self) -> usize {
+        self.driver.host().members().channels_max()
+    }
+
     /// Returns how much this node's [store](crate::Join::store) holds, or `None` without a store.
     /// Cancel safe.
     ///
