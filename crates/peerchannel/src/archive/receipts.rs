@@ -32,6 +32,9 @@ use crate::types::{Left, PublishError, StoredError};
 /// limit on active streams.
 pub(super) const WATCHED_MAX: usize = 16_384;
 
+/// Number of streams from which the table is reset if most of them need no receipt any more. They take a megabyte.
+const SETTLED_MAX: usize = 2048;
+
 /// Maximum number of additional node ids in one request by which a publisher asks an archive to fetch its
 /// messages. These are the ids that the publisher used before restarts. For each id, the archive sends the
 /// publisher one query.
@@ -269,6 +272,14 @@ impl Receipts {
             .collect()
     }
 
+    /// Returns the number of streams of which so many stores have confirmed all requested messages.
+    fn settled(&self, stores: usize) -> usize {
+        let is_settled = |watched: &&Watched| {
+            watched.stores.keys().filter(|store| watched.first_missing(**store).is_none()).count() >= stores
+        };
+        self.lock().streams.values().filter(is_settled).count()
+    }
+
     pub(crate) fn reports(&self) -> watch::Receiver<()> {
         self.reported.subscribe()
     }
@@ -319,8 +330,16 @@ impl Receipts {
                 state.asked.is_none_or(|at| at.elapsed() >= IDLE)
                     || (state.order.len() >= WATCHED_MAX && began.elapsed() >= REFRESH)
             };
+            let mut review_at = SETTLED_MAX;
             while !is_over(self.lock()) {
                 let archives = self.relevant(&host);
+                let watched = self.lock().order.len();
+                if watched >= review_at {
+                    if self.settled(archives.len() + usize::from(own.is_some())) > watched / 2 {
+                        break;
+                    }
+                    review_at = watched + watched / 2;
+                }
                 for (_, task) in sessions.extract_if(|archive, _| !archives.contains(archive)) {
                     task.abort();
                 }

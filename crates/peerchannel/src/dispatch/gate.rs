@@ -25,6 +25,11 @@ use crate::types::Incoming;
 /// recently active half.
 const STREAMS_MAX: usize = 1 << 16;
 
+/// The number of streams, and their part of all tracked ones as a divisor, that must advance before catch-up shrinks the
+/// cursor. A round of catch-up visits every stream.
+const CHANGED_MIN: usize = 512;
+const CHANGED_SHARE: usize = 8;
+
 /// Number of runs, each one epoch of one publisher, whose streams survive an eviction (a guess). The gate evicts the others
 /// whenever the number of streams has doubled, so that the calls of a script do not fill it.
 const RUNS_KEPT: usize = 6144;
@@ -328,9 +333,10 @@ impl Gate {
         self.parked.len()
     }
 
-    /// Returns the number of streams that have advanced since the last [`standing`](Self::standing).
-    pub(super) fn changed(&self) -> usize {
-        self.changed.len()
+    /// Returns whether so many streams have advanced since the last [`standing`](Self::standing) that catch-up should
+    /// shrink the cursor.
+    pub(super) fn has_many_changes(&self) -> bool {
+        self.changed.len() >= CHANGED_MIN.max(self.streams.len() / CHANGED_SHARE)
     }
 
     /// Returns whether a stream must wait until catch-up has found out how far the subscription has read it.

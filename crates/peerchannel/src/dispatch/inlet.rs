@@ -18,9 +18,6 @@ use super::queue::QueueSender;
 use crate::platform::{SleepClock, WallClock};
 use crate::types::{Incoming, Incomplete};
 
-/// Number of streams that must advance before the inlet wakes the catch-up task to shrink the cursor.
-const CHANGED_MAX: usize = 512;
-
 /// A queue behind a [`Gate`]. The gate stays locked while items enter the queue, which preserves their order.
 #[derive(Debug)]
 pub(crate) struct Inlet {
@@ -171,7 +168,7 @@ impl Inlet {
         self.lock().standing(delivered)
     }
 
-    /// Waits until catch-up has work: a stream is blocked at a hole, or `CHANGED_MAX` streams have advanced.
+    /// Waits until catch-up has work: a stream is blocked at a hole, or the cursor should shrink.
     /// Cancel safe.
     pub(crate) async fn due(&self) {
         self.due.notified().await;
@@ -213,13 +210,13 @@ impl Inlet {
     fn with_gate<T>(&self, change: impl FnOnce(&mut Gate) -> T) -> T {
         let mut gate = self.lock();
         let before = gate.parked();
-        let changed = gate.changed();
+        let had_many_changes = gate.has_many_changes();
         let result = change(&mut gate);
         if gate.parked() != before {
             let report = Incomplete::new(self.channels.name().cloned(), IncompleteReason::HistoryInterrupted);
             self.queue.set_last((gate.parked() > 0).then_some(Incoming::Incomplete(report)));
         }
-        if gate.parked() > before || (changed < CHANGED_MAX && gate.changed() >= CHANGED_MAX) {
+        if gate.parked() > before || (!had_many_changes && gate.has_many_changes()) {
             self.due.notify_one();
         }
         result

@@ -21,6 +21,9 @@ use super::publish::{Accepted, Commitment};
 use super::receipt::Receipt;
 use crate::platform::Clock;
 
+/// Number of channels that a standalone node remembers in any case. They take about 500 bytes each.
+const PRUNED_ABOVE: usize = 1024;
+
 /// The calls to the outbox that are made under the core's lock, so that it sees the core's events in order.
 pub(crate) trait Journal: Send + Sync {
     /// Adds a message to the outbox that was sent to the core directly, without queuing. The message stays in
@@ -63,8 +66,9 @@ struct State {
     now: Time,
     // Whether a handle has published and notified the driver since the driver last read the clock.
     is_notified: bool,
-    // One entry per channel that this node has published in. The core limits their number.
+    // One entry per channel that this node has published in, unless it was pruned. The core limits their number.
     channels: BTreeMap<ChannelName, OwnChannel>,
+    prune_at: usize,
     // Notified of each message under the core's lock, so that it sees messages in order.
     outbox: Option<Arc<dyn Journal>>,
     // Whether new messages bypass the outbox, which then only sends what earlier runs left.
@@ -99,6 +103,7 @@ impl SharedCore {
             now: clock.now(),
             is_notified: false,
             channels: BTreeMap::new(),
+            prune_at: 0,
             outbox,
             is_standalone: config.standalone,
             tails: BTreeMap::new(),
@@ -362,6 +367,9 @@ impl State {
         if self.is_forbidden(channel) {
             return Err(Rejection::Forbidden);
         }
+        if self.is_standalone && self.channels.len() >= self.prune_at {
+            self.prune_channels();
+        }
         let published = self.core.enqueue_message(self.now, channel, message)?;
         if published.sequence.get() == 1
             && let Some(predecessor) = self.take_predecessor(channel)
@@ -370,13 +378,31 @@ impl State {
         }
         let own = match self.channels.get(channel) {
             Some(own) => own,
-            None => self.channels.entry(channel.clone()).or_insert(OwnChannel::after(Sequence::ZERO)),
+            None => {
+                // All earlier messages of a pruned channel are committed.
+                let committed = match published.sequence {
+                    Sequence::ZERO => self.core.last_accepted(channel),
+                    sequence => sequence.previous(),
+                };
+                let own = OwnChannel { offset: 0, ..OwnChannel::after(committed) };
+                self.channels.entry(channel.clone()).or_insert(own)
+            }
         };
         Ok(Accepted {
             position: own.position(published.sequence),
             commitment: Some(own.receiver.clone()),
             ..Accepted::untracked(published)
         })
+    }
+
+    /// Forgets the channels whose state follows from the core's. A broker uses thousands, most of them rarely.
+    fn prune_channels(&mut self) {
+        self.channels.retain(|channel, own| {
+            own.offset > 0
+                || Arc::strong_count(&own.receiver) > 1
+                || own.commitment.borrow().through < self.core.last_accepted(channel)
+        });
+        self.prune_at = 2 * self.channels.len() + PRUNED_ABOVE;
     }
 
     /// Returns the last messages that earlier runs published in a channel, with this outbox or on this machine.

@@ -59,7 +59,11 @@ impl KeyedWrites {
                 let check = self.clone().check_paced(channel.clone(), archives);
                 busy.insert(tasks.spawn(check.in_current_span()).id(), channel);
             }
-            let polls = readiness.borrow_and_update().online && self.lock().has_pinned();
+            let is_online = readiness.borrow_and_update().online;
+            if is_online {
+                self.lock().note_online();
+            }
+            let polls = is_online && self.lock().has_pinned();
             tokio::select! {
                 biased;
                 Some(ended) = tasks.join_next_with_id() => {

@@ -70,10 +70,10 @@ type Written = (Accepted, Option<KeyedWrite>);
 impl KeyedWrites {
     pub(crate) fn new(host: Arc<Host>, path: PublishPath) -> Self {
         Self {
+            table: Mutex::new(Table::new(host.config())),
             host,
             path,
             clock: ValueClock::new(),
-            table: Mutex::default(),
             wanted: Notify::new(),
             checks: watch::Sender::default(),
         }

@@ -6,6 +6,7 @@ use std::ops::Bound;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use peerchannel_mesh::Config;
 use peerchannel_store::ValueKey;
 use peerchannel_wire::ChannelName;
 
@@ -19,6 +20,9 @@ use super::slot::{Slot, Write};
 const PINNED_BYTES_MAX: usize = 32 << 20;
 const PINNED_OVERHEAD: usize = 512;
 
+/// The budget of a standalone node that has never had a neighbor. It may never get one, and so never check a write.
+const PINNED_ALONE_BYTES_MAX: usize = 1 << 20;
+
 #[derive(Default)]
 pub(super) struct Table {
     /// The write state of each key. A key's state stays alive while the key is in `pinned` or the application
@@ -29,6 +33,7 @@ pub(super) struct Table {
     /// memory cost in bytes. They are kept until they have been checked for conflicting values.
     pinned: BTreeMap<ValueKey, (Arc<Slot>, usize)>,
     pinned_bytes: usize,
+    pinned_bytes_max: usize,
     /// The channels whose writes are due to be checked for conflicting values, each with the number of
     /// archives that must answer.
     due: BTreeMap<ChannelName, usize>,
@@ -36,6 +41,15 @@ pub(super) struct Table {
 }
 
 impl Table {
+    pub(super) fn new(config: &Config) -> Self {
+        let pinned_bytes_max = if config.standalone { PINNED_ALONE_BYTES_MAX } else { PINNED_BYTES_MAX };
+        Self { pinned_bytes_max, ..Self::default() }
+    }
+
+    pub(super) const fn note_online(&mut self) {
+        self.pinned_bytes_max = PINNED_BYTES_MAX;
+    }
+
     pub(super) fn slot(&mut self, key: &ValueKey) -> Arc<Slot> {
         if let Some(slot) = self.slots.get(key).and_then(Weak::upgrade) {
             return slot;
@@ -56,11 +70,11 @@ impl Table {
     }
 
     /// Keeps a key's write state alive until the write has been checked for conflicting values, unless that
-    /// would exceed `PINNED_BYTES_MAX`.
+    /// would exceed the budget.
     pub(super) fn pin(&mut self, key: ValueKey, slot: Arc<Slot>, payload_bytes: usize) {
         self.unpin(&key);
         let cost = payload_bytes + PINNED_OVERHEAD;
-        if self.pinned_bytes + cost <= PINNED_BYTES_MAX {
+        if self.pinned_bytes + cost <= self.pinned_bytes_max {
             self.pinned_bytes += cost;
             self.pinned.insert(key, (slot, cost));
         }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use peerchannel_wire::{
     ChannelName, Channels, DamagedBatch, DamagedValue, GrantId, Listed, LoggedBatch, PublisherRecord,
     ReplayEnd, ReplayQuery, Revocation, Scan, ScanEnd, Scanned, Sequence, SequenceSet, StreamId, StreamRange,
+    Window,
 };
 use prost::Message;
 
@@ -172,15 +173,19 @@ impl Log for Store {
         query: &ReplayQuery,
         after: Option<&ValueKey>,
     ) -> Result<Page<(LoggedBatch, Option<PublisherRecord>), ValueKey>, StoreError> {
+        let since_ms = if let Window::Since(ms) = query.window { ms } else { 0 };
         let read = |view: View<'_>, storage: &Storage| {
             let (after, mut is_intact) = (after.map(|(channel, key)| record::value_key(channel, key)), true);
             let page =
                 page(view, VALUES, (&query.channels, after), |_, ValueRow { location, record, .. }| {
-                    let stream = record.stream()?;
                     if !record.has_body()
                         || record.revision <= query.changed_after
-                        || !query.contains(&stream)
+                        || record.times.published_ms < since_ms
                     {
+                        return Ok(None);
+                    }
+                    let stream = record.stream()?;
+                    if !query.contains(&stream) {
                         return Ok(None);
                     }
                     let Some(body) = storage.body(location)? else {

@@ -28,8 +28,8 @@ use crate::error::Fault;
 use crate::rules::Rules;
 
 /// Number of changed index entries in memory at which the index writes a checkpoint. This number of entries
-/// takes about 8 MiB, and replaying their records after a crash takes well under a second.
-const CHANGED_MAX: usize = 1 << 16;
+/// takes about 4 MiB, and replaying their records after a crash takes well under a second.
+const CHANGED_MAX: usize = 1 << 15;
 
 /// Tolerance for the size of the on-disk tree. The index rewrites the tree only if it exceeds its disk budget
 /// by more than the budget divided by this number, plus [`SLACK_BYTES`].
