@@ -9,7 +9,15 @@ use tokio::net::TcpStream;
 pub const PUBLISH: u8 = 3;
 pub const PUBACK: u8 = 4;
 
+const DISCONNECT: u8 = 14;
+
 const CLEAN_SESSION: u8 = 2;
+
+/// The flags of a will with QoS 1.
+const WILL: u8 = 0x0c;
+
+/// The number of messages that [`Client::publish_all`] leaves unacknowledged.
+const WINDOW: u16 = 100;
 
 pub struct Client {
     stream: TcpStream,
@@ -19,20 +27,26 @@ pub struct Client {
 impl Client {
     /// Connects with a clean session.
     pub async fn connect(address: SocketAddr, id: &str) -> io::Result<Self> {
-        Self::connect_with_flags(address, id, CLEAN_SESSION).await
+        Self::connect_with_flags(address, id, CLEAN_SESSION, &[]).await
     }
 
     /// Connects with a persistent session.
     pub async fn resume(address: SocketAddr, id: &str) -> io::Result<Self> {
-        Self::connect_with_flags(address, id, 0).await
+        Self::connect_with_flags(address, id, 0, &[]).await
     }
 
-    async fn connect_with_flags(address: SocketAddr, id: &str, flags: u8) -> io::Result<Self> {
+    /// Connects with a clean session and a will.
+    pub async fn connect_with_will(address: SocketAddr, id: &str, topic: &str) -> io::Result<Self> {
+        let will = [string(topic), string("offline")].concat();
+        Self::connect_with_flags(address, id, CLEAN_SESSION | WILL, &will).await
+    }
+
+    async fn connect_with_flags(address: SocketAddr, id: &str, flags: u8, will: &[u8]) -> io::Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let mut client = Self { stream, input: Vec::new() };
         // The keep-alive is ten minutes.
-        client.request(0x10, &[&string("MQTT"), &[4, flags, 2, 88], &string(id)]).await?;
+        client.request(0x10, &[&string("MQTT"), &[4, flags, 2, 88], &string(id), will]).await?;
         Ok(client)
     }
 
@@ -44,6 +58,50 @@ impl Client {
     pub async fn publish(&mut self, topic: &str, payload: &[u8], retain: bool) -> io::Result<()> {
         let control = PUBLISH << 4 | 1 << 1 | u8::from(retain);
         self.request(control, &[&string(topic), &[0, 1], payload]).await
+    }
+
+    /// Publishes at QoS 1 on each topic, and waits for all acknowledgements.
+    pub async fn publish_all(
+        &mut self,
+        topics: impl Iterator<Item = String>,
+        payload: &[u8],
+        retain: bool,
+    ) -> io::Result<()> {
+        let control = PUBLISH << 4 | 1 << 1 | u8::from(retain);
+        let mut packets = (1..=WINDOW)
+            .cycle()
+            .zip(topics)
+            .map(|(pid, topic)| packet(control, &[&string(&topic), &pid.to_be_bytes(), payload]));
+        let mut in_flight = 0;
+        loop {
+            let next: Vec<_> = packets.by_ref().take(usize::from(WINDOW) - in_flight).collect();
+            in_flight += next.len();
+            if in_flight == 0 {
+                return Ok(());
+            }
+            self.write(&next.concat()).await?;
+            self.read(4096, |kind, _| in_flight -= usize::from(kind == PUBACK)).await?;
+        }
+    }
+
+    /// Publishes at QoS 0.
+    pub async fn publish_unacknowledged(&mut self, topic: &str, payload: &[u8]) -> io::Result<()> {
+        self.write(&packet(PUBLISH << 4, &[&string(topic), payload])).await
+    }
+
+    /// Sends DISCONNECT, and waits until the broker has closed the connection.
+    pub async fn disconnect(mut self) -> io::Result<()> {
+        self.write(&packet(DISCONNECT << 4, &[])).await?;
+        self.stream.read_to_end(&mut self.input).await.map(drop)
+    }
+
+    /// Receives and acknowledges at least `count` messages.
+    pub async fn receive_all(&mut self, count: usize) -> io::Result<()> {
+        let mut received = 0;
+        while received < count {
+            received += self.receive().await?.len();
+        }
+        Ok(())
     }
 
     /// Reads once, acknowledges the messages, which must have QoS 1, and returns their payloads.

@@ -1,14 +1,15 @@
-//! Compares `peerchannel mqtt` with Mosquitto: throughput on one listener and across two, and memory with idle
-//! clients and with retained messages. Also times a failover between listeners.
+//! Compares `peerchannel mqtt` with Mosquitto: throughput on one listener and across two, memory with idle
+//! clients, and the footprint at a large site. Also times a failover between listeners, and a large cluster.
 //!
 //! Usage: `peerchannel-mqtt-bench PEERCHANNEL [--runs N] [--window N] [--store] [WORD...]`. Words select the rows
 //! that contain them all. `--store` also turns on Mosquitto's persistence. The systems take turns, and each
 //! run has new processes. Linux only.
 
 mod client;
+mod cluster;
 mod failover;
+mod footprint;
 mod load;
-mod retained;
 mod systems;
 
 use std::path::PathBuf;
@@ -26,7 +27,7 @@ const ROWS: [&str; 7] = [
     "1000 to 1, QoS 0",
     "1000 to 1, QoS 1",
     "memory",
-    "retained",
+    "cluster",
     "failover",
 ];
 
@@ -55,13 +56,22 @@ async fn main() -> Result<()> {
             ours / theirs
         );
     }
-    if options.selects("retained") {
-        retained::print_table(&options.binary).await?;
+    let cases: Vec<_> =
+        footprint::CASES.into_iter().filter(|(_, name, _)| options.selects(&row_of(name))).collect();
+    if !cases.is_empty() {
+        footprint::print_table(&options.binary, &cases).await?;
+    }
+    if options.selects("cluster") {
+        cluster::print_table(&options.binary).await?;
     }
     if options.selects("failover") {
         failover::print_table(&options.binary, options.runs).await?;
     }
     Ok(())
+}
+
+fn row_of(footprint_case: &str) -> String {
+    format!("footprint: {footprint_case}")
 }
 
 async fn print_rates(options: &Options) -> Result<()> {
@@ -139,10 +149,12 @@ impl Options {
                 _ => options.words.push(arg),
             }
         }
-        if !ROWS.iter().any(|row| options.selects(row)) {
+        let footprint = footprint::CASES.map(|(_, name, _)| row_of(name));
+        let rows: Vec<_> = ROWS.into_iter().chain(footprint.iter().map(String::as_str)).collect();
+        if !rows.iter().any(|row| options.selects(row)) {
             let words = options.words;
             return Err(format!(
-                "no row contains all of {words:?}: the rows are {ROWS:?}, and the options --runs, --window and --store"
+                "no row contains all of {words:?}: the rows are {rows:?}, and the options --runs, --window and --store"
             )
             .into());
         }

@@ -1,7 +1,7 @@
 //! The brokers' processes, on loopback.
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -34,7 +34,12 @@ pub struct Memory {
 
 pub struct Running {
     brokers: Vec<Broker>,
-    _folder: TempDir,
+    system: System,
+    binary: PathBuf,
+    has_store: bool,
+    /// The mesh address of the first listener.
+    seed: SocketAddr,
+    folder: TempDir,
 }
 
 struct Broker {
@@ -45,25 +50,37 @@ struct Broker {
 
 impl Running {
     pub async fn start(system: System, binary: &Path, has_store: bool) -> Result<Self> {
-        let folder = tempfile::tempdir()?;
-        let seed = UdpSocket::bind("127.0.0.1:0")?.local_addr()?;
-        let mut brokers = Vec::new();
-        for index in 0..if let System::Listeners(count) = system { count } else { 1 } {
-            let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-            let mut command = match system {
-                System::Mosquitto => mosquitto(address, folder.path(), has_store)?,
-                System::Listeners(_) => {
-                    let mut command = listener(binary, address, seed, index == 0);
-                    command.args(has_store.then(|| format!("--store={}/{index}", folder.path().display())));
-                    command
-                }
-            };
-            let child =
-                command.stdout(Stdio::null()).spawn().map_err(|error| format!("{command:?}: {error}"))?;
-            brokers.push(Broker { command, child, address });
-            wait_for(address).await?;
+        let mut running = Self {
+            brokers: Vec::new(),
+            system,
+            binary: binary.to_owned(),
+            has_store,
+            seed: UdpSocket::bind("127.0.0.1:0")?.local_addr()?,
+            folder: tempfile::tempdir()?,
+        };
+        for _ in 0..if let System::Listeners(count) = system { count } else { 1 } {
+            running.add().await?;
         }
-        Ok(Self { brokers, _folder: folder })
+        Ok(running)
+    }
+
+    /// Starts another broker, and waits until it accepts clients.
+    pub async fn add(&mut self) -> Result<()> {
+        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let index = self.brokers.len();
+        let mut command = match self.system {
+            System::Mosquitto => mosquitto(address, self.folder.path(), self.has_store)?,
+            System::Listeners(_) => {
+                let mut command = listener(&self.binary, address, self.seed, index == 0);
+                if self.has_store {
+                    command.arg(format!("--store={}/{index}", self.folder.path().display()));
+                }
+                command
+            }
+        };
+        let child = command.stdout(Stdio::null()).spawn().map_err(|error| format!("{command:?}: {error}"))?;
+        self.brokers.push(Broker { command, child, address });
+        wait_for(address).await
     }
 
     pub fn first(&self) -> SocketAddr {
@@ -86,6 +103,13 @@ impl Running {
     /// Stops the first broker with SIGKILL.
     pub fn kill_first(&mut self) {
         self.brokers.remove(0);
+    }
+
+    /// Returns the bytes that the first broker has caused to be written to disk.
+    pub fn written_bytes(&self) -> Result<f64> {
+        let io = std::fs::read_to_string(format!("/proc/{}/io", self.brokers[0].child.id()))?;
+        let value = io.lines().find_map(|line| line.strip_prefix("write_bytes:"));
+        Ok(value.ok_or("the kernel does not report write_bytes")?.trim().parse()?)
     }
 
     /// Returns the memory of the first broker.
@@ -133,7 +157,8 @@ fn listener(binary: &Path, address: SocketAddr, seed: SocketAddr, is_seed: bool)
 }
 
 async fn wait_for(address: SocketAddr) -> Result<()> {
-    for _ in 0..200 {
+    // A listener first reads the retained messages.
+    for _ in 0..6000 {
         if Client::connect(address, "probe").await.is_ok() {
             return Ok(());
         }
