@@ -91,11 +91,18 @@ impl Limits {
 ///
 /// The default has no rules and retains no channel, which suits a store that is only an outbox. Previously
 /// stored messages that match no rule are not deleted.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rules {
     pub(crate) list: Vec<(Channels, Limits)>,
     /// The key whose values have a budget of their own, and its bytes.
-    reserved: Option<(&'static [u8], u64)>,
+    reserved: (&'static [u8], u64),
+}
+
+impl Default for Rules {
+    fn default() -> Self {
+        // Released programs rely on this reservation: without it, their stores would evict values when opened.
+        Self { list: Vec::new(), reserved: (b"retained", 1 << 30) }
+    }
 }
 
 /// An eviction pool: a group of entries that share a byte budget and are evicted oldest first.
@@ -157,15 +164,15 @@ impl Rules {
     }
 
     /// Gives the latest values with one key a budget of their own, which all rules share. Their deletions count as
-    /// ordinary values. Default: no such key.
+    /// ordinary values. Default: `retained`, with 1 GiB.
     #[must_use]
     pub const fn reserve(mut self, key: &'static [u8], bytes: u64) -> Self {
-        self.reserved = Some((key, bytes));
+        self.reserved = (key, bytes);
         self
     }
 
     pub(crate) fn is_reserved(&self, key: &[u8]) -> bool {
-        self.reserved.is_some_and(|(reserved, _)| reserved == key)
+        self.reserved.0 == key
     }
 
     /// Returns whether a rule matches the channel.
@@ -212,13 +219,9 @@ impl Rules {
         let total = self.list.iter().map(|(_, limits)| limits.bytes).fold(0, u64::saturating_add);
         let disk_bytes = total / EXPIRED_SHARE + EXPIRED_BYTES_MIN;
         let expired = Budget { pool: Pool::Expired, nominal_bytes: EXPIRED_BYTES, disk_bytes, age_ms: None };
-        let reserved = self.reserved.map(|(_, bytes)| Budget {
-            pool: Pool::Reserved,
-            nominal_bytes: bytes,
-            disk_bytes: bytes,
-            age_ms: None,
-        });
-        let shared = (!self.is_empty()).then(|| std::iter::once(expired).chain(reserved));
+        let (_, bytes) = self.reserved;
+        let reserved = Budget { pool: Pool::Reserved, nominal_bytes: bytes, disk_bytes: bytes, age_ms: None };
+        let shared = (!self.is_empty()).then_some([expired, reserved]);
         self.list.iter().enumerate().flat_map(of_rule).chain(shared.into_iter().flatten())
     }
 
@@ -230,9 +233,7 @@ impl Rules {
     /// Returns a hash of the rules' patterns and key, which changes whenever an entry may belong to a different pool.
     pub(crate) fn fingerprint(&self) -> Vec<u8> {
         let mut hasher = blake3::Hasher::new();
-        if let Some((key, _)) = self.reserved {
-            hasher.update(key);
-        }
+        hasher.update(self.reserved.0);
         for channels in self.channels() {
             if let Channels::Matching(pattern) = channels {
                 hasher.update(pattern.as_str().as_bytes());
