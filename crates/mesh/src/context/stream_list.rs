@@ -77,6 +77,17 @@ impl<T> StreamList<T> {
         Some(self.rows.remove(place).1.1)
     }
 
+    /// Removes the streams at ascending indexes in one pass. Removing them one by one would take quadratic time.
+    pub(crate) fn remove_at(&mut self, places: &[usize]) -> Vec<(StreamId, T)> {
+        let mut wanted = places.iter().copied().peekable();
+        let mut next = 0;
+        let removed = self.rows.extract_if(.., |_| {
+            next += 1;
+            wanted.next_if_eq(&(next - 1)).is_some()
+        });
+        removed.map(|(_, row)| *row).collect()
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.rows.len()
     }
@@ -174,6 +185,10 @@ mod tests {
                 let of_join = naive.iter().filter(|(other, _)| (other.origin, other.epoch) == (id.origin, id.epoch));
                 prop_assert!(list.at(list.places_of(id.origin, id.epoch)).eq(of_join));
             }
+            let places: Vec<_> = naive.values().zip(0..).filter(|(value, _)| **value < 50).map(|it| it.1).collect();
+            let removed: Vec<_> = naive.extract_if(.., |_, value| *value < 50).collect();
+            prop_assert_eq!(list.remove_at(&places), removed);
+            prop_assert!(list.iter().eq(naive.iter()));
         }
     }
 }

@@ -107,7 +107,8 @@ impl LossRecovery {
             }
             return;
         }
-        if parts.streams.is_dormant_through(stream, through) {
+        if parts.streams.is_dormant_through(stream, through) || parts.streams.is_forgotten_own(env.cx, stream)
+        {
             return; // nothing new in a dormant stream
         }
         // A node that returns hears of a change of rights as an expulsion first. Its repair then either gets the

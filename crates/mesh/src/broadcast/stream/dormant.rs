@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn stream_with_the_oldest_messages_is_evicted_and_the_others_are_found_by_age() {
-        let mut streams = DormantStreams::new(2, 2);
+        let mut streams = DormantStreams::new(2, 2, 2);
         streams.insert(&id(1), ended_at(30));
         streams.insert(&id(2), ended_at(10));
         assert!(streams.evict().is_none());
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn limit_of_ended_runs_counts_a_run_once_and_spares_silent_streams() {
-        let mut streams = DormantStreams::new(100, 2);
+        let mut streams = DormantStreams::new(100, 100, 2);
         let sibling = StreamId { channel: ChannelName::new("d").unwrap(), ..id(2) };
         streams.insert(&id(1), Dormant { cause: Cause::Silent, ..ended_at(1) });
         streams.insert(&id(2), ended_at(2));

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use peerchannel_wire::{Extension, Member, MemberStatus, NodeId, Sequence, StreamId};
 
+use super::dormant::Cause;
 use super::inbound::Inbound;
 use super::positions::COMPARED_AFTER_END;
 use super::table::StreamTable;
@@ -43,9 +44,10 @@ impl StreamTable {
             }
         }
         let ended_count = self.iter().filter(|(_, inbound)| inbound.over).count();
-        let ended: Vec<(StreamId, bool)> = self
+        let expired: Vec<usize> = self
             .iter()
-            .filter(|(stream, inbound)| {
+            .enumerate()
+            .filter(|(_, (stream, inbound))| {
                 let lifetime = self.stream_lifetime(env, stream, inbound, ended_count);
                 // Retiring an epoch bars its other streams, which a selective node may still need and not know.
                 let last = if env.cx.config.selective {
@@ -55,22 +57,22 @@ impl StreamTable {
                 };
                 lifetime.is_some_and(|lifetime| now.since(last) >= lifetime)
             })
-            .map(|(stream, inbound)| (stream.clone(), inbound.over || stream.origin == env.cx.me.node))
+            .map(|(place, _)| place)
             .collect();
-        for (stream, over) in ended {
+        for (stream, inbound) in self.table.remove_at(&expired) {
             self.fingerprint = None;
             // The dormant streams of an expelled node are judged when a neighbor returns.
-            if !is_verifiable(env.cx, env.membership, &stream)
+            if inbound.proven
+                && !is_verifiable(env.cx, env.membership, &stream)
                 && !env.membership.certificates().has_expelled(stream.origin)
             {
-                let newest = self.get(&stream).filter(|it| it.proven).and_then(|it| it.timeline.newest());
-                self.forgotten = self.forgotten.max(newest);
+                self.forgotten = self.forgotten.max(inbound.timeline.newest());
             }
-            if over {
-                self.retire(&stream);
+            if inbound.over || stream.origin == env.cx.me.node {
+                self.make_dormant(&stream, inbound, Cause::Ended);
                 env.store.note_ended(&stream, End::Followed(now), |other| self.get(other).is_some());
             } else {
-                self.make_dormant(&stream);
+                self.make_dormant(&stream, inbound, Cause::Silent);
             }
             env.cx.timers.cancel(&Timer::Repair(stream));
         }

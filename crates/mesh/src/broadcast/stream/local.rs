@@ -67,7 +67,9 @@ impl LocalStreams {
 
     pub(super) fn set_consumed(&mut self, stream: &StreamId, through: Option<Sequence>) {
         match through {
-            Some(through) if self.streams.contains_key(&stream.channel) => {
+            Some(through)
+                if self.streams.contains_key(&stream.channel) || self.consumed.contains_key(stream) =>
+            {
                 self.consumed.insert(stream.clone(), through);
             }
             _ => _ = self.consumed.remove(stream),

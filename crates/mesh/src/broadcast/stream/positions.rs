@@ -60,7 +60,15 @@ impl StreamTable {
                 self.insert_dormant(&env.cx.own_stream(&channel), dormant);
             }
         }
+        self.previous_epoch = Some(env.cx.me.epoch);
         self.fingerprint = None;
+    }
+
+    /// Returns whether a stream is of this node's previous epoch, which may have had too many to keep them dormant.
+    pub(crate) fn is_forgotten_own(&self, cx: &Context, stream: &StreamId) -> bool {
+        stream.origin == cx.me.node
+            && self.previous_epoch == Some(stream.epoch)
+            && self.dormant.is_half_full()
     }
 
     /// Returns two sequence numbers for a stream. The first is this node's position. The second marks the

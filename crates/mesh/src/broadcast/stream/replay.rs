@@ -8,6 +8,7 @@
 
 use peerchannel_wire::{Body, Sequence, StreamId, StreamRange};
 
+use super::inbound::Inbound;
 use super::table::StreamTable;
 use crate::context::Context;
 use crate::output::{Delivery, DeliveryLane, GapReason, PastItem};
@@ -32,7 +33,7 @@ impl StreamTable {
             let committed = committed.unwrap_or_default();
             return Some(self.local.consumed(stream).map_or(committed, |at| at.min(committed)).next());
         }
-        self.get(stream)?.consumed().map(Sequence::next)
+        self.get(stream).map_or_else(|| self.local.consumed(stream), Inbound::consumed).map(Sequence::next)
     }
 
     /// Returns a range of messages from retention for redelivery, for `Node::replay`.

@@ -78,6 +78,8 @@ pub(crate) struct StreamTable {
     /// accepts.
     floors: Floors,
     pub(super) dormant: DormantStreams,
+    /// This node's epoch before its last rejoin.
+    pub(super) previous_epoch: Option<Epoch>,
     /// The time of the newest message of any stream that was evicted from `dormant`.
     pub(super) evicted: Option<Moment>,
     /// The time of the newest message that this node can no longer offer to a returning neighbor.
@@ -121,6 +123,7 @@ impl StreamTable {
             reports: RecentReports::default(),
             floors: Floors::new(runs_max),
             dormant: DormantStreams::new(config.streams_max, config.past_streams_max(), runs_max),
+            previous_epoch: None,
             evicted: None,
             forgotten: None,
             evicted_epochs: BTreeMap::new(),
@@ -287,7 +290,9 @@ impl StreamTable {
             self.all_proven = candidates;
             return Err(FollowError::Full);
         };
-        self.remove(&evicted);
+        if let Some(inbound) = self.table.remove(&evicted) {
+            self.note_removed(&evicted, &inbound);
+        }
         Ok(())
     }
 
@@ -332,24 +337,23 @@ impl StreamTable {
         Ok(())
     }
 
-    fn remove(&mut self, id: &StreamId) -> Option<Inbound> {
-        let inbound = self.table.remove(id)?;
+    fn note_removed(&mut self, id: &StreamId, inbound: &Inbound) {
         self.all_proven = 0..0;
         self.held_bytes -= inbound.held_bytes();
         if self.count(id.origin, id.epoch) < self.per_origin_max {
             self.counted.remove(&(id.origin, id.epoch));
         }
-        Some(inbound)
     }
 
-    /// Drops all state of an idle stream except its position, from which it resumes if more messages arrive.
-    pub(super) fn make_dormant(&mut self, id: &StreamId) {
-        if let Some(inbound) = self.remove(id) {
-            self.keep_position(id, inbound, Cause::Silent);
+    /// Keeps only the position of a stream that was taken out of the table, from which it resumes if more messages arrive.
+    ///
+    /// If its publisher has ended its epoch, this node follows no new stream of the same origin in the same or an earlier
+    /// epoch from then on.
+    pub(super) fn make_dormant(&mut self, id: &StreamId, inbound: Inbound, cause: Cause) {
+        self.note_removed(id, &inbound);
+        if cause == Cause::Ended {
+            self.floors.retire(id.origin, id.epoch);
         }
-    }
-
-    fn keep_position(&mut self, id: &StreamId, inbound: Inbound, cause: Cause) {
         let position = inbound.processed();
         if position == Sequence::ZERO {
             return; // the stream was only advertised
@@ -373,14 +377,6 @@ impl StreamTable {
     /// Returns whether this node has followed a dormant stream to a position of at least `through`.
     pub(crate) fn is_dormant_through(&self, id: &StreamId, through: Sequence) -> bool {
         self.dormant.get(id).is_some_and(|it| it.cause != Cause::Restored && it.position >= through)
-    }
-
-    /// Makes a stream dormant whose publisher has ended its epoch. From then on, this node follows no new stream of the
-    /// same origin in the same or an earlier epoch.
-    pub(super) fn retire(&mut self, id: &StreamId) {
-        let Some(inbound) = self.remove(id) else { return };
-        self.keep_position(id, inbound, Cause::Ended);
-        self.floors.retire(id.origin, id.epoch);
     }
 
     /// Allows new streams of an origin's `epoch`, even if this node has already expired the streams of a
@@ -474,7 +470,8 @@ mod tests {
         for origin in 1..=3 {
             assert_eq!(follow(&mut streams, id(origin)), Ok(0));
             streams.get_mut(&id(origin)).unwrap().skip_to(seq(7));
-            streams.make_dormant(&id(origin));
+            let inbound = streams.table.remove(&id(origin)).unwrap();
+            streams.make_dormant(&id(origin), inbound, Cause::Silent);
         }
         assert!(streams.is_dormant_through(&id(2), seq(7)) && !streams.is_dormant_through(&id(2), seq(8)));
         assert_eq!(follow(&mut streams, id(2)), Ok(7));
@@ -518,7 +515,8 @@ mod tests {
             streams.follow(&id, Sequence::ZERO, Evidence::Received, Time::ZERO).map(|_| ())
         };
         assert_eq!(follow(&mut streams, id(5, "c")), Err(FollowError::Full));
-        streams.retire(&id(5, "a"));
+        let inbound = streams.table.remove(&id(5, "a")).unwrap();
+        streams.make_dormant(&id(5, "a"), inbound, Cause::Ended);
         assert_eq!(follow(&mut streams, id(5, "a")), Err(FollowError::Stale));
         assert_eq!(follow(&mut streams, id(4, "z")), Err(FollowError::Stale));
         assert_eq!(follow(&mut streams, id(6, "a")), Ok(()));

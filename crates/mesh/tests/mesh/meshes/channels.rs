@@ -189,13 +189,16 @@ fn released_channel_restarts_in_new_epoch() {
 
 #[test]
 fn publisher_that_rejoins_does_not_pull_its_own_earlier_streams() {
-    let mut world = settled(World::full(2, &limited(2, 64)));
-    publish(&mut world, 0, 0..30, 8);
-    expect(&mut world, 1..2, 30);
-    world.with(0, |node, now| assert!(node.rejoin(now, Epoch::new(2).unwrap(), None)));
-    world.run_for(60 * SECOND);
-    assert_eq!(world.node(0).stats().streams, 0);
-    assert!(!world.saw(0, |event| matches!(event, Event::Gap { .. } | Event::Incomplete { .. })));
+    // The dormant streams are at most 64, so the second case is one in which some may be forgotten.
+    for (config, channels) in [(limited(2, 64), 30), (limited(64, 64), 64)] {
+        let mut world = settled(World::full(2, &config));
+        publish(&mut world, 0, 0..channels, 8);
+        expect(&mut world, 1..2, channels);
+        world.with(0, |node, now| assert!(node.rejoin(now, Epoch::new(2).unwrap(), None)));
+        world.run_for(60 * SECOND);
+        assert_eq!(world.node(0).stats().streams, 0);
+        assert!(!world.saw(0, |event| matches!(event, Event::Gap { .. } | Event::Incomplete { .. })));
+    }
 }
 
 #[test]
