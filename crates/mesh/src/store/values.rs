@@ -317,23 +317,27 @@ mod tests {
     #[test]
     fn cache_holds_the_newest_value_of_each_key() {
         let mut values = Values::new(1 << 20);
-        values.keep(&stream(1), &batch(1, 10, &[("a", "old"), ("", "no key"), ("b", "x"), ("a", "new")]));
+        values.keep(
+            &stream(1),
+            &batch(1, 10, &[("a", "old"), ("", "no key"), ("b", "x"), ("a", "new")]),
+            None,
+        );
         assert_eq!(kept(&values), [(1, 4), (1, 3)]);
         let alone = values.get(&stream(1), seq(4)).unwrap();
         assert_eq!(alone.batch.payload_of(seq(4)), Some(&"new".into()));
         assert!(alone.batch.payload_of(seq(3)).is_none() && values.get(&stream(1), seq(1)).is_none());
-        values.keep(&stream(2), &batch(1, 9, &[("a", "earlier")]));
+        values.keep(&stream(2), &batch(1, 9, &[("a", "earlier")]), None);
         assert_eq!(kept(&values), [(1, 4), (1, 3)]);
-        values.keep(&stream(2), &batch(2, 11, &[("a", "")]));
-        values.keep(&stream(1), &batch(5, 10, &[("b", "the same time")]));
+        values.keep(&stream(2), &batch(2, 11, &[("a", "")]), None);
+        values.keep(&stream(1), &batch(5, 10, &[("b", "the same time")]), None);
         assert_eq!(kept(&values), [(2, 2), (1, 5)]);
     }
 
     #[test]
     fn oversized_value_evicts_only_its_own_key() {
         let mut values = Values::new(10_000);
-        values.keep(&stream(1), &batch(1, 1, &[("a", "x"), ("b", "x")]));
-        values.keep(&stream(1), &batch(3, 2, &[("a", &"x".repeat(9_700))]));
+        values.keep(&stream(1), &batch(1, 1, &[("a", "x"), ("b", "x")]), None);
+        values.keep(&stream(1), &batch(3, 2, &[("a", &"x".repeat(9_700))]), None);
         assert_eq!(kept(&values), [(1, 2)]);
     }
 
@@ -341,8 +345,8 @@ mod tests {
     fn least_recently_updated_value_is_evicted() {
         let mut values = Values::new(10_000);
         for n in 1..=100 {
-            values.keep(&stream(1), &batch(n, n, &[(&format!("key {n}"), "x")]));
-            values.keep(&stream(2), &batch(n, n, &[("busy", "x")]));
+            values.keep(&stream(1), &batch(n, n, &[(&format!("key {n}"), "x")]), None);
+            values.keep(&stream(2), &batch(n, n, &[("busy", "x")]), None);
             assert!(values.bytes() <= 10_000);
         }
         let kept = kept(&values);
@@ -361,7 +365,7 @@ mod tests {
         for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
             let mut values = Values::new(1 << 20);
             for (stream, sequence, published_ms) in order.map(|index| &writes[index]) {
-                values.keep(stream, &batch(*sequence, *published_ms, &[("a", "x")]));
+                values.keep(stream, &batch(*sequence, *published_ms, &[("a", "x")]), None);
             }
             assert_eq!(kept(&values), [(1, 7)], "{order:?}");
         }
@@ -371,9 +375,9 @@ mod tests {
     fn restarted_publisher_overwrites_its_value_despite_a_slow_clock() {
         let (later, mut values) =
             (StreamId { epoch: Epoch::new(2).unwrap(), ..stream(1) }, Values::new(1 << 20));
-        values.keep(&stream(1), &batch(7, 50, &[("a", "old")]));
+        values.keep(&stream(1), &batch(7, 50, &[("a", "old")]), None);
         assert_eq!([10, 60].map(|wall_ms| values.own_stamp(&later, b"a", wall_ms)), [Some(50), None]);
-        values.keep(&later, &batch(1, values.stamp(&later, b"a", 10), &[("a", "new")]));
+        values.keep(&later, &batch(1, values.stamp(&later, b"a", 10), &[("a", "new")]), None);
         assert_eq!(kept(&values), [(1, 1)]);
     }
 
@@ -388,7 +392,7 @@ mod tests {
     fn value_does_not_keep_its_original_batch_alive() {
         let mut values = Values::new(1 << 20);
         let original = batch(1, 1, &[("a", "x"), ("", "unrelated")]);
-        values.keep(&stream(1), &original);
+        values.keep(&stream(1), &original, None);
         assert!(original.batch.key(seq(1)).unwrap().is_unique());
     }
 }

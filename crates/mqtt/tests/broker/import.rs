@@ -132,7 +132,7 @@ async fn file_with_a_leading_slash_is_imported_unless_a_listener_has_run_before(
         let mut disk = Some(SimulatedDisk::default());
         if has_run {
             let earlier = site.stored().await;
-            wait(2).await;
+            Client::connect(&earlier, clean("sensor")).await.publish("reading", "1", Level1).await;
             disk = site.kill(earlier);
         }
         assert_eq!(site.listener_with(disk, options).await.stats().retained, expected);

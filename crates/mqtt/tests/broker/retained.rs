@@ -20,6 +20,7 @@ async fn retain_many(client: &mut Client, count: usize, payload: &str) {
             for _ in 0..50 {
                 client.reply().await.unwrap();
             }
+            sleep(Duration::from_millis(1)).await;
         }
     }
 }
@@ -80,7 +81,7 @@ async fn listener_that_joins_gets_the_retained_messages_that_a_lone_one_has_only
     let payload = "x".repeat(4000);
     retain_many(&mut Client::connect(&first, clean("gateway")).await, TOPICS, &payload).await;
     wait(5).await;
-    assert!(first.mesh.stats().await.unwrap().mesh.retained_bytes < TOPICS * payload.len());
+    assert!(first.mesh.stats().await.unwrap().mesh.retained_bytes < (TOPICS * payload.len()) as u64);
     for second in [site.listener(None).await, site.stored().await] {
         let mut panel = Client::subscriber(&second, clean("panel"), "site/#", Level0).await;
         assert_eq!(panel.rest().await.len(), TOPICS);

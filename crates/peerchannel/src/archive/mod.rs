@@ -8,7 +8,8 @@
 //! ```
 //!
 //! # Invariants
-//! * Nothing is confirmed, here or to another member, before the store has synced it.
+//! * Nothing is confirmed, here or to another member, before the store has synced it. Only the commit of a deferred
+//!   batch by the core does not wait.
 //! * The driver never waits for the disk. A store that fails stops no live message.
 
 mod committer;
@@ -153,7 +154,11 @@ impl LocalStore {
     /// Tells the core which of its batches are on disk, so that it can confirm them.
     pub(crate) fn report_synced(&self, core: &mut Node, now: Time) {
         if let Some(unsynced) = self.writer.unsynced() {
-            core.note_synced(now, |stream| unsynced.get(stream).copied());
+            core.note_synced_or_deferred(
+                now,
+                |stream| unsynced.get(stream).copied(),
+                &self.writer.buffered(),
+            );
         }
     }
 

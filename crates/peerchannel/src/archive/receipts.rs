@@ -335,7 +335,8 @@ impl Receipts {
                 let archives = self.relevant(&host);
                 let watched = self.lock().order.len();
                 if watched >= review_at {
-                    if self.settled(archives.len() + usize::from(own.is_some())) > watched / 2 {
+                    let stores = archives.len() + usize::from(own.is_some());
+                    if stores > 0 && self.settled(stores) > watched / 2 {
                         break;
                     }
                     review_at = watched + watched / 2;

@@ -280,6 +280,8 @@ impl Fetch<'_> {
         query: &ReplayQuery,
         listing: ReplayRequest,
     ) -> Result<(Vec<StreamRange>, u64, Option<ListingEnd>), SessionError> {
+        // Buffered batches would count as missing.
+        self.writer.flush().await;
         let mut reading = Reading::open(self.host, self.source, listing).await?;
         let mut missing = Vec::new();
         let mut newest_ms = 0;

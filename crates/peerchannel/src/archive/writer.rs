@@ -265,6 +265,13 @@ impl Writer {
         (state.drops == state.drops_repaired).then(|| positions(due))
     }
 
+    /// Returns the position before the first unwritten message of each stream, including deferred messages.
+    pub(super) fn buffered(&self) -> Vec<(StreamId, Sequence)> {
+        let state = self.lock();
+        let positions = state.waiting.positions.iter().chain(&state.writing.positions);
+        positions.map(|(stream, position)| (stream.clone(), *position)).collect()
+    }
+
     /// Starts a commit now, because a neighbor waits for the buffered batches. Deferred ones are confirmed instead.
     pub(super) fn hurry(&self, registry: &Registry) {
         if self.is_deferred() {

@@ -136,8 +136,20 @@ impl Node {
     /// Records that all batches from [`take_retained`](Self::take_retained) are on disk, except in the streams for which
     /// `unsynced` returns a position. That is the message before the first one that is not.
     pub fn note_synced(&mut self, now: Time, unsynced: impl Fn(&StreamId) -> Option<Sequence>) {
+        self.note_synced_or_deferred(now, unsynced, &[]);
+    }
+
+    /// Like [`note_synced`](Self::note_synced), for a driver that lets this node confirm some messages before their sync.
+    /// The messages after the positions in `deferred` stay in retention, whatever `unsynced` returns.
+    pub fn note_synced_or_deferred(
+        &mut self,
+        now: Time,
+        unsynced: impl Fn(&StreamId) -> Option<Sequence>,
+        deferred: &[(StreamId, Sequence)],
+    ) {
         self.publish.on_synced(&mut publish_env!(self), unsynced);
-        self.store.note_synced(self.publish.unsynced_mut().positions());
+        let deferred = deferred.iter().map(|(stream, position)| (stream, *position));
+        self.store.note_synced(self.publish.unsynced_mut().positions().chain(deferred));
         if self.cx.config.standalone {
             self.store.release_values(self.cx.wall_ms(now));
             self.store.release_batches(|stream| self.broadcast.streams().needed_from(&self.cx, stream));
