@@ -159,9 +159,6 @@ pub(super) async fn run(shared: Arc<Shared>) {
     loop {
         sleep(REVIEW_INTERVAL).await;
         let now = Instant::now();
-        if shared.mesh().is_online() && now < earliest {
-            continue;
-        }
         let is_sweep_due = now >= sweep_at;
         if is_sweep_due {
             sweep_at = now + UNUSED_AFTER;
@@ -171,7 +168,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
             let targets = engine.uplink().targets();
             targets.review(own_max) || (is_sweep_due && targets.sweep())
         });
-        if is_due {
+        if is_due && (now >= earliest || !shared.mesh().is_online()) {
             renew(&shared).await;
             earliest = Instant::now() + RENEWAL_INTERVAL;
             sweep_at = Instant::now() + UNUSED_AFTER;
