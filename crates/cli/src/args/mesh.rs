@@ -160,7 +160,7 @@ pub(crate) struct MeshOptions {
     /// Protocol features to offer, for rolling upgrades and rollbacks: all (default), none (as the first
     /// release), or a list of neighborhood, membership, trees, history, receipts, byte-streams,
     /// request-sessions, large-messages, interest, grants, introductions, custody, epoch-recovery, expulsions,
-    /// selection, swarm, clients
+    /// selection, swarm, clients, many-streams
     #[arg(long, value_name = "LIST", help_heading = MESH, value_parser = parse_features)]
     #[serde(serialize_with = "features_text")]
     pub(crate) features: Option<Features>,

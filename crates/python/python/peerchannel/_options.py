@@ -124,7 +124,7 @@ class Config(TypedDict, total=False):
     held_alone_bytes: int
     """Bytes that may be published before there is a neighbor. Default 4 MiB."""
     streams_max: int
-    """Pairs of publisher and channel that the node follows. Default 65,536."""
+    """Pairs of publisher and channel that the node follows. Default 524,288."""
     members_max: int
     """Members above which the node knows only a sample. Default 10,000."""
     min_rate: int
