@@ -1,5 +1,6 @@
 //! Mixed-version tests of the features that release 0.3.0 introduced.
 
+use std::collections::BTreeSet;
 use std::process::Command;
 
 use serde_json::{Value, json};
@@ -140,4 +141,56 @@ fn mqtt_session_moves_between_listeners(first: Build, second: Build) {
         message = reader.next_message();
     }
     assert_eq!(message.payload, "queued");
+}
+
+#[test]
+#[ignore = "needs the old binary: run `cargo xtask compat mesh`"]
+fn rolling_upgrade_of_an_mqtt_cluster_loses_nothing() {
+    let place = Place::open();
+    let start = |build: Build, store: &str, resolver: &str| {
+        let mut command = build.open("node m --mqtt-listen 127.0.0.1:0", resolver);
+        command.arg("--store").arg(place.path(store));
+        Proc::start(&format!("{store} ({build:?})"), command)
+    };
+    let upgrade = |mut listener: Proc, store: &str, other: &Proc| {
+        listener.send(&json!({ "cmd": "leave" }));
+        assert_exits_cleanly(&mut listener);
+        let upgraded = start(Build::New, store, &seed(other));
+        upgraded.wait("online", ONLINE);
+        upgraded
+    };
+    let mut published = BTreeSet::new();
+    let mut retain = |listener: &Proc, device: &str| {
+        let mut client = Client::start(listener, device);
+        for number in 0..20 {
+            let topic = format!("site/{device}/{number}");
+            client.retain(&topic, &topic);
+            published.insert(topic);
+        }
+        client.disconnect();
+    };
+
+    let one = start(Build::Old, "one", "none");
+    let two = start(Build::Old, "two", &seed(&one));
+    for (listener, id) in [(&one, "absent-1"), (&two, "absent-2")] {
+        listener.wait("online", ONLINE);
+        let mut absent = Client::start(listener, id);
+        absent.subscribe("site/#");
+        absent.disconnect();
+    }
+    retain(&one, "a");
+    retain(&two, "b");
+    let one = upgrade(one, "one", &two);
+    retain(&one, "c");
+    retain(&two, "d");
+    let two = upgrade(two, "two", &one);
+    retain(&one, "e");
+    retain(&two, "f");
+
+    let mut late = Client::start(&one, "late");
+    late.subscribe("site/#");
+    for mut client in [Client::resume(&two, "absent-1"), Client::resume(&one, "absent-2"), late] {
+        let received: BTreeSet<_> = published.iter().map(|_| client.next_message().payload).collect();
+        assert_eq!(received, published);
+    }
 }
