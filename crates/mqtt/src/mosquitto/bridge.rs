@@ -173,7 +173,7 @@ impl BridgeConf {
                 _ => return Err(Objection::warning("ignored, because it is not automatic, lazy or once")),
             },
             "idle_timeout" => {
-                self.idle_timeout = Duration::from_secs(limits::number::<u32>(value)?.max(1).into())
+                self.idle_timeout = Duration::from_secs(limits::number::<u32>(value)?.max(1).into());
             }
             "threshold" => self.threshold = limits::number::<usize>(value)?.max(1),
             "round_robin" => self.is_round_robin = value.switch()?,
