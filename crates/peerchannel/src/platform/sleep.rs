@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use peerchannel_runtime::time::StdInstant as Instant;
 
+/// Shorter times count as zero. The two clocks are read one after the other, and the thread may be preempted in between.
+const SLEEP_MIN: Duration = Duration::from_secs(1);
+
 #[derive(Debug)]
 pub(crate) struct SleepClock {
     with_sleep: Option<Duration>,
@@ -31,7 +34,8 @@ impl SleepClock {
 
     fn since(&self, before: &Self) -> Duration {
         let elapsed = self.with_sleep.zip(before.with_sleep).map(|(now, then)| now.saturating_sub(then));
-        elapsed.unwrap_or_default().saturating_sub(self.without_sleep - before.without_sleep)
+        let slept = elapsed.unwrap_or_default().saturating_sub(self.without_sleep - before.without_sleep);
+        if slept < SLEEP_MIN { Duration::ZERO } else { slept }
     }
 }
 
@@ -49,4 +53,17 @@ fn uptime_with_sleep() -> Option<Duration> {
 #[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple")))]
 const fn uptime_with_sleep() -> Option<Duration> {
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn preemption_between_the_two_readings_is_no_sleep() {
+        let before = SleepClock { with_sleep: Some(Duration::ZERO), without_sleep: Instant::now() };
+        let after = |ms| SleepClock { with_sleep: Some(Duration::from_millis(ms)), ..before };
+        assert_eq!(after(20).since(&before), Duration::ZERO);
+        assert_eq!(after(1500).since(&before), Duration::from_millis(1500));
+    }
 }

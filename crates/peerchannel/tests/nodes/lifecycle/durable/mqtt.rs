@@ -59,7 +59,7 @@ pub(super) struct Clients {
 impl Clients {
     /// Starts the listeners, and creates the subscriber's session.
     pub(super) async fn start(site: &Site, seed: u64) -> Self {
-        let far = Arc::new(start_far().await);
+        let far = Arc::new(start_far(site).await);
         Client::subscriber(&far, persistent("far"), "mqtt/1", QoS::Level1).await.disconnect().await;
         let start = |machine| start_listener(site, machine, SimulatedDisk::default(), &far);
         let (first, second) = tokio::join!(start(MACHINES[0]), start(MACHINES[1]));
@@ -259,9 +259,10 @@ impl Clients {
     }
 }
 
-async fn start_far() -> Broker {
+async fn start_far(site: &Site) -> Broker {
     let network = Network::new(0, Conditions::default(), |_, _| Duration::ZERO);
     let join = Mesh::join("far").open().socket(network.socket(([10, 9, 9, 9], 1).into())).resolver("none");
+    let join = join.wall_clock(site.world.clock());
     Broker::start(&join.standalone().await.unwrap(), BrokerOptions::default()).await.unwrap()
 }
 
