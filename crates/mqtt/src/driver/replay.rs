@@ -1,19 +1,19 @@
 //! The tasks that rebuild the queues of sessions from the mesh's history, and search it for repeated messages.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use peerchannel::channel::{ChannelName, IncompleteReason};
 use peerchannel::{Cursor, History, Incoming, Mesh, Subscription};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::feed::{self, BATCH_MAX};
 use super::rebase;
 use super::shared::Shared;
 use crate::engine::{Engine, Replay, Search};
 use crate::message::Message;
+use crate::order::Window;
 use crate::record::CheckpointRecord;
 
 /// Maximum number of concurrent replays, and of searches. Sessions that wait meanwhile share a later one.
@@ -22,13 +22,10 @@ const REPLAYS_MAX: usize = 8;
 /// The longest search for a repeated QoS 2 message. Its client waits meanwhile.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Number of messages, and their bytes, within which the order of a listener's publishes is restored.
-const WINDOW_MAX: usize = 4096;
-const WINDOW_BYTES_MAX: usize = 4 << 20;
-
-/// How long messages stay in that window while the history yields nothing. A large message can take longer to
-/// arrive than a client stays connected.
-const WINDOW_IDLE_MAX: Duration = Duration::from_secs(1);
+/// A replay reads until it has this many bytes or this time has passed, and then passes on what is due, in portions of
+/// that size.
+const STEP_BYTES: usize = 2 << 20;
+const STEP_MAX: Duration = Duration::from_secs(1);
 
 /// How long a replay waits for clients that read nothing, before it makes room for another.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -116,33 +113,31 @@ async fn read(shared: &Arc<Shared>, replay: &Replay) -> Option<()> {
         sleep(STALL_TIMEOUT).await;
         return None;
     };
-    let (mut window, mut bytes, mut lacks_archive) = (Vec::new(), 0, false);
-    loop {
-        let item = match timeout(WINDOW_IDLE_MAX, history.next_in_history()).await {
-            Ok(Some(item)) => item,
-            Ok(None) => break,
-            Err(_) => {
-                bytes = 0;
-                deliver(shared, replay, restore_order(std::mem::take(&mut window))).await?;
-                continue;
+    let mut window = Window::default();
+    let mut lacks_archive = false;
+    // The time that clients take does not count for the window.
+    let mut reading_time = Duration::ZERO;
+    'history: loop {
+        let began = Instant::now();
+        let mut bytes = 0;
+        while bytes < STEP_BYTES
+            && let Ok(item) = timeout_at(began + STEP_MAX, history.next_in_history()).await
+        {
+            let Some(item) = item else { break 'history };
+            // A source that was too slow may have the messages, so the next replay decides whether they are lost.
+            if is_hasty && is_loss(shared, replay, &item) {
+                return None;
             }
-        };
-        // A source that was too slow may have the messages, so the next replay decides whether they are lost.
-        if is_hasty && is_loss(shared, replay, &item) {
-            return None;
+            if let Some(message) = convert(shared, replay, &item, &mut lacks_archive) {
+                bytes += message.size();
+                window.push(message, reading_time + began.elapsed());
+            }
+            tokio::task::coop::consume_budget().await;
         }
-        let converted = convert(shared, replay, &item, &mut lacks_archive);
-        bytes += converted.as_ref().map_or(0, Message::size);
-        window.extend(converted);
-        if window.len() >= WINDOW_MAX || bytes >= WINDOW_BYTES_MAX {
-            let mut first = restore_order(window);
-            window = first.split_off(first.len().div_ceil(2));
-            bytes = window.iter().map(Message::size).sum();
-            deliver(shared, replay, first).await?;
-        }
-        tokio::task::coop::consume_budget().await;
+        reading_time += began.elapsed();
+        deliver(shared, replay, &mut window, reading_time).await?;
     }
-    deliver(shared, replay, restore_order(window)).await?;
+    deliver(shared, replay, &mut window, Duration::MAX).await?;
     if lacks_archive {
         tracing::info!("MQTT sessions wait for an archive that may have more of their messages");
         let _ = timeout(RETRY_INTERVAL, pass_on(shared, replay, history)).await;
@@ -164,8 +159,11 @@ async fn pass_on(shared: &Shared, replay: &Replay, mut history: Subscription) ->
     loop {
         let first = history.next().await?;
         let items = std::iter::once(first).chain(std::iter::from_fn(|| history.try_next()).take(BATCH_MAX));
-        let messages = items.filter_map(|item| convert(shared, replay, &item, &mut false)).collect();
-        deliver(shared, replay, restore_order(messages)).await?;
+        let mut window = Window::default();
+        for message in items.filter_map(|item| convert(shared, replay, &item, &mut false)) {
+            window.push(message, Duration::ZERO);
+        }
+        deliver(shared, replay, &mut window, Duration::MAX).await?;
     }
 }
 
@@ -212,33 +210,27 @@ async fn open(
     subscribe(History::Since(age + TIME_MARGIN), None).await
 }
 
-async fn deliver(shared: &Shared, replay: &Replay, messages: Vec<Message>) -> Option<()> {
+/// Passes on the messages that are due at `now`. Returns `None` if the replay's sessions have left, or read nothing.
+async fn deliver(shared: &Shared, replay: &Replay, window: &mut Window, now: Duration) -> Option<()> {
     shared.with(|engine| engine.end_survey(replay));
-    let deadline = Instant::now() + STALL_TIMEOUT;
-    while !shared.with(|engine| engine.replay_has_room(replay))? {
-        (Instant::now() < deadline).then_some(())?;
-        sleep(Duration::from_millis(5)).await;
+    loop {
+        let deadline = Instant::now() + STALL_TIMEOUT;
+        while !shared.with(|engine| engine.replay_has_room(replay))? {
+            (Instant::now() < deadline).then_some(())?;
+            sleep(Duration::from_millis(5)).await;
+        }
+        let mut bytes = 0;
+        shared.with(|engine| {
+            while bytes < STEP_BYTES
+                && let Some(message) = window.pop(now)
+            {
+                bytes += message.size();
+                engine.on_replayed(replay, message);
+            }
+        });
+        if bytes < STEP_BYTES {
+            return Some(());
+        }
+        tokio::task::coop::consume_budget().await;
     }
-    shared.with(|engine| messages.into_iter().for_each(|message| engine.on_replayed(replay, message)));
-    Some(())
-}
-
-/// Sorts the messages of each listener into the order in which it published them, within the places that they have.
-/// The mesh orders only each channel. That order is kept in any case.
-fn restore_order(messages: Vec<Message>) -> Vec<Message> {
-    let (mut places, mut stream_numbers) = (HashMap::<u64, Vec<(u64, usize)>>::new(), HashMap::new());
-    for (place, message) in messages.iter().enumerate() {
-        let (Some(id), Some(replayed)) = (message.id, message.replayed) else { continue };
-        let number = stream_numbers.entry(id.series).or_insert(0);
-        *number = replayed.order.unwrap_or(0).max(*number);
-        places.entry(replayed.publisher).or_default().push((*number, place));
-    }
-    let mut sources: Vec<usize> = (0..messages.len()).collect();
-    for places in places.into_values() {
-        let mut sorted = places.clone();
-        sorted.sort_unstable();
-        places.iter().zip(sorted).for_each(|((_, place), (_, source))| sources[*place] = source);
-    }
-    let mut messages: Vec<_> = messages.into_iter().map(Some).collect();
-    sources.into_iter().filter_map(|source| messages[source].take()).collect()
 }

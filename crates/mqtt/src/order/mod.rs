@@ -1,15 +1,18 @@
 //! The order of one client's messages across topics, which the mesh does not keep because it orders only each channel.
 //!
 //! A message names its [`Predecessor`], the client's previous message, if that is in another channel. The
-//! [`Sequencer`] of each other listener holds the message until its predecessor has been routed or reported lost.
+//! [`Sequencer`] of each other listener holds the message until its predecessor has been routed or reported lost. A
+//! replay is sorted by a [`Window`] instead.
 
 mod recent;
 mod sequencer;
+mod window;
 
 use std::fmt;
 
 use self::recent::Recent;
 pub(crate) use self::sequencer::{Arrival, Sequencer};
+pub(crate) use self::window::Window;
 use crate::message::Position;
 use crate::record::ClientKey;
 
