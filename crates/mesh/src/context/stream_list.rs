@@ -128,7 +128,7 @@ impl<T> StreamList<T> {
     }
 
     /// Iterates over the streams in an index range.
-    pub(crate) fn at(&self, places: Range<usize>) -> impl Iterator<Item = (&StreamId, &T)> {
+    pub(crate) fn at(&self, places: Range<usize>) -> impl DoubleEndedIterator<Item = (&StreamId, &T)> {
         self.rows[places].iter().map(pair)
     }
 }

@@ -443,10 +443,14 @@ impl Store {
     /// Records that this node does not follow a stream any more, or never did. Its state then counts against the budget,
     /// and the oldest such run is evicted if there are too many, except for the streams that are `followed` again.
     pub(crate) fn note_ended(&mut self, stream: &StreamId, end: End, followed: impl Fn(&StreamId) -> bool) {
-        if self.rings.get(stream).is_none_or(|ring| ring.has_ended) {
+        let Ok(place) = self.rings.place(stream) else { return };
+        if self.rings.at_mut(place).has_ended {
             return;
         }
-        let is_new_run = self.ended_streams(stream.origin, stream.epoch).next().is_none();
+        // Streams are retired in ascending order, so a search backwards keeps the work for a whole run linear.
+        let run = self.rings.places_of(stream.origin, stream.epoch);
+        let earlier = self.rings.at(run.start..place).rev();
+        let is_new_run = !earlier.chain(self.rings.at(place..run.end)).any(|(_, ring)| ring.has_ended);
         self.set_ended(stream, true);
         if is_new_run && let Some((origin, epoch)) = self.ended.insert(stream.origin, stream.epoch, end) {
             for oldest in self.ended_streams(origin, epoch).cloned().collect::<Vec<_>>() {
