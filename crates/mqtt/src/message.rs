@@ -12,6 +12,7 @@ use peerchannel::channel::Headers;
 use peerchannel::error::HeaderError;
 use peerchannel::membership::Epoch;
 
+use crate::auth::RetainSource;
 use crate::order::Predecessor;
 use crate::record::ClientKey;
 use crate::topic::{self, OVERFLOW_CHANNEL};
@@ -92,6 +93,8 @@ pub(crate) struct Publication<'a> {
     pub(crate) packet: &'a Publish,
     /// The client's id, if the client has a subscription with No Local.
     pub(crate) client: Option<Arc<str>>,
+    /// The publisher of a retained message, if listeners check it.
+    pub(crate) source: Option<RetainSource>,
     /// The number of this publish at its listener, by which a replay restores the order across topics.
     pub(crate) order: Option<u64>,
     /// The client's previous message, which other listeners route first.
@@ -119,6 +122,7 @@ impl Publication<'_> {
     pub(crate) fn has_more_headers(&self, channel: &str) -> bool {
         *self.packet.topic_name != *channel
             || self.client.is_some()
+            || self.source.is_some()
             || self.order.is_some()
             || self.recipient.is_some()
             || self.packet.properties != PublishProperties::default()
@@ -133,6 +137,8 @@ impl Publication<'_> {
             (RECIPIENT, self.recipient.as_deref().map(str::to_owned)),
             (RETAIN, (self.packet.retain && !self.is_value()).then(|| "1".to_owned())),
             (ORDER, self.order.map(|order| order.to_string())),
+            // See `append_predecessor` for why it has this name.
+            (ORDER, self.source.as_ref().map(RetainSource::to_string)),
             (EXPIRY, properties.message_expiry_interval.map(|seconds| seconds.to_string())),
             (FORMAT, properties.payload_is_utf8.map(|is_utf8| u8::from(is_utf8).to_string())),
             (CONTENT_TYPE, properties.content_type.as_deref().map(str::to_owned)),
@@ -186,6 +192,8 @@ pub(crate) struct Message {
     pub(crate) expires_ms: Option<u64>,
     /// See [`Publication::client`].
     pub(crate) client: Option<Arc<str>>,
+    /// See [`Publication::source`].
+    pub(crate) source: Option<Box<RetainSource>>,
     /// See [`Publication::recipient`].
     pub(crate) recipient: Option<ClientKey>,
     /// The position in its stream, or `None` if the mesh cannot replay it.
@@ -229,6 +237,7 @@ impl Message {
             properties,
             expires_ms,
             client: None,
+            source: None,
             recipient: None,
             id: None,
             message_id: None,
@@ -275,10 +284,12 @@ impl Message {
             Bytes::copy_from_slice(payload),
         );
         let (properties, mut qos, mut client) = (&mut packet.properties, QoS::Level2, None);
+        let mut source = None;
         for (name, value) in headers.iter() {
             match name {
                 QOS => qos = value.parse().ok().and_then(|qos| QoS::from_u8(qos).ok()).unwrap_or(qos),
                 CLIENT => client = Some(value.into()),
+                ORDER if let Some(parsed) = RetainSource::parse(value) => source = Some(Box::new(parsed)),
                 TOPIC | ORDER | RECIPIENT | RETAIN => {}
                 EXPIRY => properties.message_expiry_interval = value.parse().ok(),
                 FORMAT => properties.payload_is_utf8 = Some(value == "1" && str::from_utf8(payload).is_ok()),
@@ -297,7 +308,7 @@ impl Message {
         let is_value = key == RETAINED_KEY && channel != OVERFLOW_CHANNEL;
         let retain =
             if recipient.is_some() { key.is_empty() && headers.get(RETAIN).is_some() } else { is_value };
-        Some(Self { qos, retain, client, recipient, ..Self::new(packet, unix_ms(published)) })
+        Some(Self { qos, retain, client, source, recipient, ..Self::new(packet, unix_ms(published)) })
     }
 
     /// Returns the memory that the message takes, in bytes.
@@ -337,6 +348,7 @@ mod tests {
         let headers = Publication {
             packet,
             client: None,
+            source: None,
             order: Some(1),
             after: None,
             retry_id: None,

@@ -2,11 +2,13 @@
 
 mod acl;
 mod passwords;
+mod source;
 
 use std::sync::Arc;
 
 pub(crate) use self::acl::{Access, Acl, Client};
 pub(crate) use self::passwords::{PasswordHash, Passwords};
+pub(crate) use self::source::RetainSource;
 
 /// The index of a [`Policy`](crate::options::Policy) among those of a listener.
 pub(crate) type PolicyId = usize;

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use super::commit;
 use super::shared::Shared;
-use crate::engine::Rejection;
+use crate::engine::{Audience, Rejection};
 use crate::files::invalid;
 use crate::message::{Position, RETAINED_KEY, unix_ms};
 use crate::mosquitto::MosquittoConf;
@@ -72,6 +72,12 @@ pub(crate) async fn run(shared: &Shared, path: &Path, conf: &MosquittoConf) -> R
     for session in database.sessions.values_mut() {
         session.expiry_s = session.expiry_s.min(conf.limits.expiry_max_s);
     }
+    // A client may have published through an endpoint that has no ACL.
+    if conf.policies().any(|policy| policy.files.acl.is_none()) {
+        for (_, source) in &mut database.retained {
+            *source = None;
+        }
+    }
     let mut importer =
         Importer { shared, unstored: 0, failures: shared.with(|engine| engine.batches().failures()) };
     let Tally { retained, sessions, queued, existing } = importer.import(database).await.map_err(fail)?;
@@ -120,7 +126,7 @@ impl Importer<'_> {
             let is_kept = |name| mesh.has_archive_for(&Channels::One(name));
             mesh.store_status().is_some() && !ChannelName::new(channel).is_ok_and(is_kept)
         };
-        let mut topics = database.retained.iter().map(|message| &*message.topic_name);
+        let mut topics = database.retained.iter().map(|(message, _)| &*message.topic_name);
         if let Some(topic) = topics.find(|topic| is_unkept(&topic::channel_of(topic))) {
             return Err(format!("no --keep rule covers the retained message on {topic:?}: add --keep '#'"));
         }
@@ -129,11 +135,11 @@ impl Importer<'_> {
             return Err(format!("its queues would not be stored: add --keep '{OVERFLOW_CHANNEL}'"));
         }
         let (mut tally, epoch) = (Tally::default(), mesh.epoch());
-        for message in database.retained {
+        for (message, source) in database.retained {
             if self.shared.with(|engine| engine.import().has_retained(&message.topic_name)) {
                 tally.existing += 1;
             } else {
-                self.publish(message, None).await?;
+                self.publish(message, Audience::Subscribers(source)).await?;
                 tally.retained += 1;
             }
         }
@@ -152,7 +158,7 @@ impl Importer<'_> {
             unreleased.extend(messages);
         }
         for message in unreleased {
-            self.publish(message, None).await?;
+            self.publish(message, Audience::Subscribers(None)).await?;
         }
         self.flush().await?;
         tally.sessions = records.len();
@@ -185,7 +191,7 @@ impl Importer<'_> {
                 continue;
             }
             let Position { series: stream, number: sequence } =
-                self.publish(message, Some(client_id)).await?;
+                self.publish(message, Audience::Client(client_id)).await?;
             let flight = |pid: u16| FlightRecord { pid: pid.into(), stream, sequence, is_received: false };
             record.progress.flights.extend(pid.map(flight));
             tally.queued += 1;
@@ -196,14 +202,14 @@ impl Importer<'_> {
         Ok(record)
     }
 
-    async fn publish(&mut self, message: Publish, recipient: Option<&str>) -> Result<Position, String> {
+    async fn publish(&mut self, message: Publish, audience: Audience<'_>) -> Result<Position, String> {
         self.unstored += MESSAGE_BYTES + message.payload.len();
         if self.unstored > UNSTORED_MAX {
             self.flush().await?;
         }
         // Backpressure ends when the mesh has taken the earlier messages, or the node has left it.
         loop {
-            match self.shared.with(|engine| engine.import().publish(message.clone(), recipient)) {
+            match self.shared.with(|engine| engine.import().publish(message.clone(), &audience)) {
                 Ok(position) => return Ok(position),
                 Err(Rejection::Busy | Rejection::Crowded) => sleep(RETRY_DELAY).await,
                 Err(

@@ -169,6 +169,12 @@ impl Directory {
         (session.expiry_s > 0 && !self.is_expired(&session, now)).then_some(*session)
     }
 
+    /// Returns the wall time at which a session's client has disconnected, unless its listener failed before.
+    pub(super) fn left_ms(&self, client: ClientKey) -> Option<u64> {
+        let Record::Session(session) = &self.records.get(&Key::Session(client))?.record else { return None };
+        session.disconnected_ms
+    }
+
     /// Returns a session's checkpoint. If that is missing, the result has only its time.
     pub(super) fn checkpoint_of(&self, session: &SessionRecord) -> CheckpointRecord {
         let (run, progress) = (session.owner.run, &session.progress);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use mqtt_proto::v5::Publish;
 use mqtt_proto::{QoS, TopicFilter};
 use slab::Slab;
 
@@ -16,7 +17,7 @@ use super::queue::{ENTRY_BYTES, Entry, QUEUE_MAX, Source};
 use super::router::Router;
 use super::session::{Options, Presence, Session};
 use super::shares::Shares;
-use crate::auth::{Access, Acl, PolicyId};
+use crate::auth::{Access, Acl, PolicyId, RetainSource};
 use crate::message::Message;
 use crate::record::{ClientKey, Key};
 use crate::topic;
@@ -218,8 +219,10 @@ impl Hub {
                 subscription_ids: options().filter_map(|options| options.id).collect(),
                 cost,
             };
-            let is_queued = self.enqueue(cx, id, entry, matches!(origin, Origin::Live(_)));
-            if is_queued && self.sessions[id].gets_duplicates && message.recipient.is_none() {
+            let is_live = matches!(origin, Origin::Live(_));
+            let is_queued = self.enqueue(cx, id, entry, is_live);
+            // A replay cannot tell whether the client has had a further copy.
+            if is_queued && is_live && self.sessions[id].gets_duplicates && message.recipient.is_none() {
                 self.enqueue_duplicates(cx, message, group);
             }
             let session = &self.sessions[id];
@@ -383,6 +386,20 @@ impl Hub {
         self.acls
             .get(&self.sessions[id].policy)
             .is_none_or(|acl| acl.allows(self.sessions[id].client(), access, topic))
+    }
+
+    /// Returns the source of a client's message, if that is retained and an ACL applies to the client.
+    pub(super) fn retain_source(&self, id: SessionId, packet: &Publish) -> Option<RetainSource> {
+        let session = &self.sessions[id];
+        let has_source = packet.retain && self.acls.contains_key(&session.policy);
+        has_source.then(|| RetainSource::of(session.client()))
+    }
+
+    /// Returns whether the client that published a retained message may still write it, through any endpoint.
+    pub(super) fn allows_source(&self, message: &Message) -> bool {
+        let Some(source) = &message.source else { return true };
+        self.acls.is_empty()
+            || self.acls.values().any(|acl| acl.allows(source.client(), Access::Write, &message.topic))
     }
 
     pub(super) fn allows_filter(&self, id: SessionId, filter: &str) -> bool {

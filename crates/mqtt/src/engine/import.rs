@@ -8,6 +8,7 @@ use mqtt_proto::v5::Publish;
 use super::context::Context;
 use super::publisher::{Publisher, Rejection, Sender, Uplink};
 use super::sessions::Sessions;
+use crate::auth::RetainSource;
 use crate::message::Position;
 use crate::record::{CheckpointRecord, ClientKey, SessionRecord};
 
@@ -16,6 +17,15 @@ pub(crate) struct Import<'a, U> {
     pub(super) cx: &'a mut Context,
     pub(super) sessions: &'a mut Sessions,
     pub(super) publisher: &'a mut Publisher<U>,
+}
+
+/// Who gets an imported message.
+#[derive(Debug)]
+pub(crate) enum Audience<'a> {
+    /// All subscribers of its topic. A retained message may have a source.
+    Subscribers(Option<RetainSource>),
+    /// Only the client with this id.
+    Client(&'a str),
 }
 
 /// The point from which imported sessions get messages.
@@ -36,13 +46,16 @@ impl<U: Uplink> Import<'_, U> {
         self.sessions.knows(ClientKey::of(client_id))
     }
 
-    /// Publishes a message for one client, or for all.
     pub(crate) fn publish(
         &mut self,
         packet: Publish,
-        recipient: Option<&str>,
+        audience: &Audience<'_>,
     ) -> Result<Position, Rejection> {
-        let sender = Sender { recipient: recipient.map(Into::into), is_import: true, ..Sender::default() };
+        let mut sender = Sender { is_import: true, ..Sender::default() };
+        match audience {
+            Audience::Subscribers(source) => sender.source.clone_from(source),
+            Audience::Client(id) => sender.recipient = Some((*id).into()),
+        }
         Ok(self.publisher.publish(self.cx, self.sessions, packet, sender)?.id)
     }
 

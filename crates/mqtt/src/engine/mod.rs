@@ -64,6 +64,7 @@ use self::handshake::Opening;
 pub(crate) use self::holds::{Hold, HoldIndex, Needs};
 use self::hub::Origin;
 pub(crate) use self::hub::SessionId;
+pub(crate) use self::import::Audience;
 use self::import::Import;
 pub(crate) use self::log::LogTopics;
 use self::progress::ReplayId;
@@ -344,9 +345,10 @@ impl<U: Uplink> Engine<U> {
         let text = format_args!("client {:?} connected from {address}", connect.client_id);
         self.cx.log.note_connection(self.cx.now.wall_ms, text);
         let policy = self.connections.get(id).policy;
+        let left_ms = self.sessions.left_ms(key).unwrap_or(0);
         let (session, is_present) = self.sessions.connect(&mut self.cx, id, *connect, (policy, login));
         let state = &mut self.sessions.hub_mut()[session];
-        state.outbound.on_connected(limits.queue, self.cx.now.wall_ms);
+        state.outbound.on_connected(limits.queue, left_ms, self.cx.now.wall_ms);
         state.gets_duplicates =
             limits.sends_duplicates && self.connections.get(id).peer.version == Version::V3;
         self.connections.accept(&mut self.cx, id, session);

@@ -170,10 +170,10 @@ impl Outbound {
         removed
     }
 
-    /// Ends the client's absence, and sets the limits for that and the next one.
-    pub(super) fn on_connected(&mut self, limits: QueueLimits, wall_ms: u64) {
+    /// Ends the client's absence since `left_ms`, and sets the limits for that and the next one.
+    pub(super) fn on_connected(&mut self, limits: QueueLimits, left_ms: u64, wall_ms: u64) {
         if limits != QueueLimits::default() {
-            self.quota.get_or_insert_default().on_connected(limits, wall_ms);
+            self.quota.get_or_insert_default().on_connected(limits, left_ms, wall_ms);
         }
     }
 
@@ -239,9 +239,11 @@ impl Outbound {
         );
     }
 
-    /// Returns whether `count` messages wait or may wait in the mesh, or the queue takes no further one.
+    /// Returns whether `count` messages wait or may wait in the mesh, one is unacknowledged, or the queue takes no
+    /// further one.
     pub(super) fn has_backlog(&self, count: usize) -> bool {
         self.queue.len() >= count
+            || self.flights.oldest_slot().is_some()
             || !self.queue.is_short()
             || self.progress.as_ref().is_some_and(|progress| progress.is_behind())
             || self.quota.as_ref().is_some_and(|quota| quota.is_used_up())

@@ -15,6 +15,7 @@ use super::context::{Context, Incident, Ticket};
 use super::hub::SessionId;
 use super::retained::Retained;
 use super::sessions::{DueWill, Sessions};
+use crate::auth::RetainSource;
 use crate::message::{Exchange, Message, MessageId, Position, Publication};
 use crate::order::LastMessages;
 use crate::record::{ClientKey, Key};
@@ -98,6 +99,8 @@ pub(crate) struct MessageRules {
     pub(crate) payload_max: Option<usize>,
     /// Whether a message is delivered with the QoS of the subscription, even if its own is lower.
     pub(crate) upgrades_qos: bool,
+    /// Whether a retained message is withheld while the ACL denies its publisher the topic.
+    pub(crate) checks_sources: bool,
 }
 
 /// What is known of a message apart from its packet.
@@ -107,8 +110,11 @@ pub(super) struct Sender {
     pub(super) key: Option<ClientKey>,
     /// The client's id, if the client must not get the message back through No Local.
     pub(super) client: Option<Arc<str>>,
+    pub(super) source: Option<RetainSource>,
     /// The exchange of a QoS 2 message from a persistent session, and its id.
     pub(super) retry: Option<(Exchange, u64)>,
+    /// Whether members may have the message from the client's former listener. They then drop it without a report.
+    pub(super) may_be_dropped: bool,
     /// See [`Publication::recipient`].
     pub(super) recipient: Option<Arc<str>>,
     pub(super) is_import: bool,
@@ -162,7 +168,7 @@ impl<U: Uplink> Publisher<U> {
         cx: &mut Context,
         sessions: &mut Sessions,
         mut packet: Publish,
-        Sender { key, client, retry, recipient, is_import, is_lagging }: Sender,
+        Sender { key, client, source, retry, may_be_dropped, recipient, is_import, is_lagging }: Sender,
     ) -> Result<Published, Rejection> {
         self.check(&packet)?;
         let is_confirmed = is_import || packet.qos_pid.qos() > QoS::Level0;
@@ -177,6 +183,7 @@ impl<U: Uplink> Publisher<U> {
         let publication = Publication {
             packet: &packet,
             client,
+            source: source.filter(|_| self.rules.checks_sources),
             order,
             after: key.and_then(|key| self.last_messages.get(key, cx.now.ms)),
             retry_id: retry_id.map(|id| format!("{id:016x}")),
@@ -194,8 +201,6 @@ impl<U: Uplink> Publisher<U> {
             result => result,
         }?;
         self.count += u64::from(is_ordered);
-        // Members drop a message without a report if they have it from the client's former listener.
-        let may_be_dropped = packet.dup && retry_id.is_some();
         if let Some(key) = key
             && !may_be_dropped
         {
@@ -208,8 +213,15 @@ impl<U: Uplink> Publisher<U> {
             publication.retry_id.map(|id| MessageId::new(&packet.topic_name, &id, cx.now.wall_ms));
         let (client, id) = (publication.client, Some(accepted.id));
         let recipient = publication.recipient.as_deref().map(ClientKey::of);
-        let message =
-            Arc::new(Message { client, recipient, id, message_id, ..Message::new(packet, cx.now.wall_ms) });
+        let source = publication.source.map(Box::new);
+        let message = Arc::new(Message {
+            client,
+            source,
+            recipient,
+            id,
+            message_id,
+            ..Message::new(packet, cx.now.wall_ms)
+        });
         if message.retain && message.recipient.is_none() {
             self.retained.set_local(message.clone(), cx.now.ms);
         }
@@ -249,7 +261,7 @@ impl<U: Uplink> Publisher<U> {
             }
         }
         while let Some(will) = self.wills.pop_front() {
-            let sender = Sender { key: will.client, ..Sender::default() };
+            let sender = Sender { key: will.client, source: will.source.clone(), ..Sender::default() };
             match self.publish(cx, sessions, will.packet.clone(), sender) {
                 Ok(_) => {}
                 Err(
@@ -323,6 +335,10 @@ impl<U: Uplink> Publisher<U> {
     /// Returns the retained messages that match a filter, and that this listener may still read.
     pub(super) fn readable_retained<'a>(&'a self, filter: &'a str) -> impl Iterator<Item = &'a Arc<Message>> {
         self.retained.matching(filter).filter(|message| self.uplink.may_read(&message.topic))
+    }
+
+    pub(super) const fn checks_sources(&self) -> bool {
+        self.rules.checks_sources
     }
 
     pub(super) fn has_wills(&self) -> bool {

@@ -1,7 +1,7 @@
 //! The limits of a `mosquitto.conf` on what one session queues while its client is absent.
 //!
 //! As in Mosquitto, the oldest messages are kept. A session that was read from a record has no queue until its client
-//! returns, so the limits also apply to the replayed messages that were published before that.
+//! returns, so the limits also apply to the replayed messages that were published during the absence.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +18,8 @@ pub(super) struct QueueQuota {
     /// The number of messages that were queued for the last absence, and the bytes of their payloads.
     messages: usize,
     bytes: usize,
+    /// The wall time at which the client has left, or 0 if that is unknown.
+    left_ms: u64,
     /// The wall time at which the client has returned, or `None` while it is absent.
     returned_ms: Option<u64>,
     /// The last dropped message of each stream, until the session's position may pass it.
@@ -25,8 +27,9 @@ pub(super) struct QueueQuota {
 }
 
 impl QueueQuota {
-    pub(super) const fn on_connected(&mut self, limits: QueueLimits, wall_ms: u64) {
+    pub(super) const fn on_connected(&mut self, limits: QueueLimits, left_ms: u64, wall_ms: u64) {
         self.limits = limits;
+        self.left_ms = left_ms;
         self.returned_ms = Some(wall_ms);
     }
 
@@ -47,8 +50,8 @@ impl QueueQuota {
     }
 
     fn applies_to(&self, message: &Message) -> bool {
-        self.returned_ms
-            .is_none_or(|returned_ms| message.replayed.is_some_and(|it| it.published_ms < returned_ms))
+        let Some(returned_ms) = self.returned_ms else { return true };
+        message.replayed.is_some_and(|it| (self.left_ms..returned_ms).contains(&it.published_ms))
     }
 
     pub(super) fn note_queued(&mut self, entry: &Entry) {

@@ -95,6 +95,7 @@ impl<U: Uplink> Request<'_, U> {
         let qos_pid = packet.qos_pid;
         let session = &mut self.sessions.hub_mut()[self.id];
         let mut retry = None;
+        let mut may_be_dropped = false;
         match qos_pid {
             QosPid::Level0 if packet.dup => {
                 return Err(Fault::protocol("a QoS 0 message cannot be a duplicate"));
@@ -112,6 +113,7 @@ impl<U: Uplink> Request<'_, U> {
                     return Ok(Outcome::Deferred);
                 }
                 retry = Some(((session.key, pid.value()), id));
+                may_be_dropped = session.retries.note_message(&packet);
                 self.connection.check_window()?;
             }
             QosPid::Level2(_) => self.connection.check_window()?,
@@ -125,12 +127,10 @@ impl<U: Uplink> Request<'_, U> {
         } else if retry.is_some_and(|(_, id)| self.publisher.is_published(id)) {
             Ok(Published::default())
         } else {
-            self.publisher.publish(
-                self.cx,
-                self.sessions,
-                packet,
-                Sender { key, client, retry, is_lagging, ..Sender::default() },
-            )
+            let source = self.sessions.hub().retain_source(self.id, &packet);
+            let sender =
+                Sender { key, client, source, retry, may_be_dropped, is_lagging, ..Sender::default() };
+            self.publisher.publish(self.cx, self.sessions, packet, sender)
         };
         let (code, problem) = match &result {
             Ok(Published { ticket, congested, .. }) => {
@@ -252,8 +252,11 @@ impl<U: Uplink> Request<'_, U> {
         };
         if wants_retained && !filter.is_shared() {
             self.connection.scanned += self.publisher.retained().candidates(filter).count();
+            let hub = self.sessions.hub_mut();
             for message in self.publisher.readable_retained(filter) {
-                self.sessions.hub_mut().send_retained(self.cx, self.id, message, options);
+                if !self.publisher.checks_sources() || hub.allows_source(message) {
+                    hub.send_retained(self.cx, self.id, message, options);
+                }
             }
         }
         [SubscribeReasonCode::GrantedQoS0, SubscribeReasonCode::GrantedQoS1, SubscribeReasonCode::GrantedQoS2]

@@ -6,6 +6,8 @@
 
 use std::sync::Arc;
 
+use mqtt_proto::v5::Publish;
+
 use super::checkpoints::Checkpoint;
 use super::context::{Context, Effect};
 use super::hub::{Hub, SessionId};
@@ -17,14 +19,19 @@ const SEARCHABLE_MS: u64 = 600_000;
 /// What this listener knows of the messages that a session's client may repeat.
 ///
 /// ```text
-///  adopted ─► Unknown ─ a repeated message ─► Wanted ─► Searching ─► Known
-///                └──────────────────── time passes ────────────────────┘
+///  adopted ─► Unknown ─ a repeated message ─► Wanted ─► Searching ─► Searched ─ a new message ─► Known
+///                └────────────────────────────────── time passes ──────────────────────────────────┘
 /// ```
 #[derive(Debug)]
 pub(super) enum Retries {
-    Unknown { from: Arc<Checkpoint>, until_ms: u64 },
+    Unknown {
+        from: Arc<Checkpoint>,
+        until_ms: u64,
+    },
     Wanted(Arc<Checkpoint>),
     Searching,
+    /// The search may have missed a message that other members have.
+    Searched,
     Known,
 }
 
@@ -39,7 +46,16 @@ impl Retries {
             *self = Self::Wanted(from.clone());
             cx.emit(Effect::Replay);
         }
-        !matches!(self, Self::Known)
+        !matches!(self, Self::Searched | Self::Known)
+    }
+
+    /// Notes a QoS 2 message, and returns whether members may have it from an earlier owner. A client repeats its
+    /// messages before it sends new ones.
+    pub(super) fn note_message(&mut self, packet: &Publish) -> bool {
+        if !packet.dup && matches!(self, Self::Searched) {
+            *self = Self::Known;
+        }
+        packet.dup && !matches!(self, Self::Known)
     }
 
     /// Releases a checkpoint that no search has needed.
@@ -76,7 +92,7 @@ impl Search {
     pub(super) fn end(self, hub: &mut Hub) {
         for id in self.sessions {
             if hub.get(id).is_some_and(|session| matches!(session.retries, Retries::Searching)) {
-                hub[id].retries = Retries::Known;
+                hub[id].retries = Retries::Searched;
             }
         }
     }

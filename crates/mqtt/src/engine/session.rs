@@ -206,7 +206,7 @@ impl Session {
         if let Presence::Connected(connection) = self.presence { Some(connection) } else { None }
     }
 
-    const fn disconnected(&self) -> Option<Now> {
+    pub(super) const fn disconnected(&self) -> Option<Now> {
         if let Presence::Disconnected(time) = self.presence { Some(time) } else { None }
     }
 

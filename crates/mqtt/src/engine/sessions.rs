@@ -22,7 +22,7 @@ use super::progress::{ReplayId, SessionPosition};
 use super::retained::Retained;
 use super::retries::Retries;
 use super::session::{Options, Session, Will};
-use crate::auth::{Access, Login, PolicyId};
+use crate::auth::{Access, Login, PolicyId, RetainSource};
 use crate::codec::Fault;
 use crate::message::Message;
 use crate::record::{CheckpointRecord, Claim, ClientKey, Key, Owner, Run, SessionRecord, WillRecord};
@@ -66,6 +66,7 @@ pub(super) struct DueWill {
     pub(super) packet: Publish,
     /// `None` if it was the client of another listener.
     pub(super) client: Option<ClientKey>,
+    pub(super) source: Option<RetainSource>,
 }
 
 #[derive(Debug)]
@@ -201,6 +202,14 @@ impl Sessions {
         self.checkpoints.floor().record().clone()
     }
 
+    /// Returns the wall time at which a session's client has disconnected, here or at another listener.
+    pub(super) fn left_ms(&self, client: ClientKey) -> Option<u64> {
+        match self.hub.find(client) {
+            Some(id) => self.hub[id].disconnected().map(|time| time.wall_ms),
+            None => self.directory.left_ms(client),
+        }
+    }
+
     pub(super) fn knows(&self, client: ClientKey) -> bool {
         self.hub.find(client).is_some() || self.directory.contains(Key::Session(client))
     }
@@ -258,7 +267,8 @@ impl Sessions {
         let will = self.hub[id].will.take()?;
         let client = self.hub[id].key;
         cx.save(Key::Will(client));
-        Some(DueWill { packet: will.packet, client: Some(client) })
+        let source = self.hub.retain_source(id, &will.packet);
+        Some(DueWill { packet: will.packet, client: Some(client), source })
     }
 
     fn end(&mut self, cx: &mut Context, id: SessionId) {
@@ -606,7 +616,11 @@ impl Sessions {
         };
         let current = self.hub.sessions().filter_map(will_of).chain(self.directory.wills());
         let packets = late_wills::select(wills, current, retained);
-        self.due_wills.extend(packets.into_iter().map(|packet| DueWill { packet, client: None }));
+        self.due_wills.extend(packets.into_iter().map(|packet| DueWill {
+            packet,
+            client: None,
+            source: None,
+        }));
     }
 
     pub(super) fn next_will(&mut self) -> Option<DueWill> {

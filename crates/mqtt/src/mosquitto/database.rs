@@ -9,6 +9,7 @@ use bytes::Buf;
 use mqtt_proto::v5::{Packet, Publish};
 use mqtt_proto::{Pid, QoS, QosPid};
 
+use crate::auth::{Client, RetainSource};
 use crate::codec::{Delivery, Frame, Version};
 use crate::record::SubscriptionRecord;
 
@@ -28,7 +29,7 @@ const RECEIVED: [u8; 2] = [6, 9];
 /// The contents of a database, without what has expired.
 #[derive(Debug, Default)]
 pub(crate) struct Database {
-    pub(crate) retained: Vec<Publish>,
+    pub(crate) retained: Vec<(Publish, Option<RetainSource>)>,
     pub(crate) sessions: BTreeMap<String, SavedSession>,
 }
 
@@ -69,7 +70,7 @@ pub(crate) fn parse(bytes: &[u8], now_s: u64) -> Result<Database, String> {
 struct Reader {
     version: u32,
     now_s: u64,
-    messages: HashMap<u64, Publish>,
+    messages: HashMap<u64, (Publish, Option<RetainSource>)>,
     database: Database,
 }
 
@@ -84,10 +85,9 @@ impl Reader {
             SUBSCRIPTION => self.read_subscription(chunk),
             CLIENT => self.read_client(chunk),
             RETAINED => {
-                let message = self.messages.get(&chunk.try_get_u64_le().ok()?);
-                self.database
-                    .retained
-                    .extend(message.map(|message| Publish { retain: true, ..message.clone() }));
+                if let Some((message, source)) = self.messages.get(&chunk.try_get_u64_le().ok()?).cloned() {
+                    self.database.retained.push((Publish { retain: true, ..message }, source));
+                }
                 Some(())
             }
             _ => Some(()),
@@ -100,12 +100,16 @@ impl Reader {
         let expires_s = fields.get_u64_le();
         let payload_len = fields.get_u32() as usize;
         let _source_pid = fields.get_u16();
-        let source_len = usize::from(fields.get_u16()) + usize::from(fields.get_u16());
+        let client_len = usize::from(fields.get_u16());
+        let user_len = usize::from(fields.get_u16());
         let topic_len = usize::from(fields.get_u16());
         let _source_port = fields.get_u16();
         let qos = QoS::from_u8(fields.get_u8()).ok()?;
         let retain = fields.get_u8() != 0;
-        chunk.split_off(..source_len)?;
+        let client = String::from_utf8_lossy(chunk.split_off(..client_len)?);
+        let user = String::from_utf8_lossy(chunk.split_off(..user_len)?);
+        let user = (user_len > 0).then_some(&*user);
+        let source = (retain && client_len > 0).then(|| RetainSource::of(Client { id: &client, user }));
         let topic = str::from_utf8(chunk.split_off(..topic_len)?).ok()?;
         let payload = chunk.split_off(..payload_len)?;
         let length_len = chunk.iter().position(|byte| *byte < 0x80).map_or(0, |last| last + 1);
@@ -135,7 +139,7 @@ impl Reader {
             tracing::warn!(?topic, "a message is imported without its properties, which are invalid");
             message
         };
-        self.messages.insert(id, message);
+        self.messages.insert(id, (message, source));
         Some(())
     }
 
@@ -159,7 +163,7 @@ impl Reader {
 
     fn read_queue_entry(&mut self, mut chunk: &[u8]) -> Option<()> {
         let mut fields = chunk.split_off(..16)?;
-        let message = self.messages.get(&fields.get_u64_le()).cloned();
+        let message = self.messages.get(&fields.get_u64_le()).map(|(message, _)| message.clone());
         let pid = fields.get_u16();
         let id = str::from_utf8(chunk.get(..fields.get_u16().into())?).ok()?;
         let &[qos, state, flags, direction] = fields else { return None };

@@ -78,6 +78,7 @@ pub(super) fn set_global(conf: &mut MosquittoConf, name: &str, value: Value<'_>)
     let limits = &mut conf.limits;
     match name {
         "allow_duplicate_messages" => limits.sends_duplicates = switch(value)?,
+        "check_retain_source" => conf.rules.checks_sources = switch(value)?,
         "global_max_clients" => conf.sessions_max = count(value)?,
         "global_max_connections" => limits.clients_max = count(value)?,
         "max_inflight_bytes" => limits.inflight_bytes_max = Some(number(value)?).filter(|bytes| *bytes > 0),

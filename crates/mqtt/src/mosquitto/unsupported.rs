@@ -24,7 +24,6 @@ const WITHOUT_EFFECT: &[&str] = &[
 /// Values that describe what a listener does anyway.
 const AS_USUAL: &[(&str, &str)] = &[
     ("bridge_require_ocsp", "false"),
-    ("check_retain_source", "false"),
     ("enable_control_api", "false"),
     ("log_dest", "stderr"),
     ("log_timestamp", "true"),
@@ -112,7 +111,6 @@ fn other_reason(name: &str) -> Option<&'static str> {
         "bridge_tcp_keepalive" | "bridge_tcp_user_timeout" => "keepalive_interval detects a dead connection",
         "pid_file" => "a listener writes no such file",
         "memory_limit" => "memory is limited for each queue, not for the process",
-        "check_retain_source" => "a retained message stays when its publisher loses its rights",
         "tls_version" => "only TLS 1.2 and 1.3 are supported",
         "dhparamfile" => "key exchange uses elliptic curves",
         "http_dir" | "enable_control_api" => "only MQTT is served",

@@ -8,7 +8,7 @@ use peerchannel::store::SimulatedDisk;
 use peerchannel_mqtt::BrokerOptions;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::client::{Client, clean, persistent, text};
 use crate::site::{Listener, Site, configured, numbers, wait};
@@ -159,6 +159,27 @@ async fn lazy_bridge_is_connected_only_while_it_has_messages() {
             local.publish("t", "2", qos).await;
             assert_eq!(remote.rest().await, numbers(0..3), "{qos:?}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lazy_bridge_connects_again_for_an_unacknowledged_message() {
+    let (pipes, mut far_ends): (Vec<_>, Vec<_>) = (0..2).map(|_| tokio::io::duplex(4096)).unzip();
+    let pipes = Mutex::new(pipes);
+    let options = configured(
+        "connection far\naddress far\ntopic t out 1\nnotifications false\nstart_type lazy\nidle_timeout 10",
+    );
+    let listener =
+        Site::new().listener_with(None, options.dial_with(move || pipes.lock().unwrap().pop())).await;
+    for far in &mut far_ends {
+        far.write_all(b"\x20\x02\0\0").await.unwrap();
+    }
+    Client::connect(&listener, clean("client")).await.publish("t", "marker", Level1).await;
+    wait(15).await;
+    for far in &mut far_ends {
+        let mut sent = Vec::with_capacity(4096);
+        timeout(Duration::from_secs(1), far.read_buf(&mut sent)).await.unwrap().unwrap();
+        assert!(sent.ends_with(b"marker"), "{sent:x?}");
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mqtt_proto::QoS::{self, Level0, Level1, Level2};
-use mqtt_proto::v5::{Connect, Packet, Publish, SubscriptionOptions};
+use mqtt_proto::v5::{Connect, LastWill, Packet, Publish, SubscriptionOptions};
 use mqtt_proto::{Protocol, v3};
 use tokio::time::timeout;
 
@@ -191,5 +191,33 @@ async fn connections_and_warnings_are_published_on_request() {
         let texts = reader.rest().await;
         assert_eq!(texts.len(), expected.len(), "{directives}: {texts:?}");
         assert!(texts.iter().zip(expected).all(|(text, line)| text.contains(lines[*line])), "{texts:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn retained_message_is_withheld_while_its_publisher_may_not_write_it() {
+    for (directive, expected) in [("check_retain_source true", &["a"][..]), ("", &["a", "b", "will"])] {
+        let acl = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&acl, "topic read #\npattern write %c/#\n").unwrap();
+        let mut site = Site::new();
+        let options = configured(directive).acl_file(acl.path());
+        let first = site.listener_with(None, options.clone()).await;
+        let second = site.listener_with(None, options).await;
+        wait(2).await;
+        let will =
+            LastWill { retain: true, ..LastWill::new(Level1, "ann/c".try_into().unwrap(), "will".into()) };
+        let mut ann = Client::connect(&first, Connect { last_will: Some(will), ..clean("ann") }).await;
+        ann.retain("ann/a", "a").await;
+        ann.retain("ann/b", "b").await;
+        drop(ann);
+        wait(1).await;
+        for (rule, expected) in [("%c/a", expected), ("+/#", &["a", "b", "will"])] {
+            std::fs::write(&acl, format!("topic read #\npattern write {rule}\n")).unwrap();
+            wait(3).await;
+            for listener in [&first, &second] {
+                let texts = Client::subscriber(listener, clean(""), "ann/#", Level0).await.rest().await;
+                assert_eq!(texts, expected, "{directive:?} with {rule}");
+            }
+        }
     }
 }

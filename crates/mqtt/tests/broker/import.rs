@@ -138,3 +138,17 @@ async fn file_with_a_leading_slash_is_imported_unless_a_listener_has_run_before(
         assert_eq!(site.listener_with(disk, options).await.stats().retained, expected);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn imported_retained_message_has_its_publisher() {
+    let (mut site, folder) = (Site::new(), tempfile::tempdir().unwrap());
+    let (database, acl) = (folder.path().join("mosquitto.db"), folder.path().join("acl"));
+    std::fs::write(database, DATABASE).unwrap();
+    std::fs::write(&acl, "topic read #\ntopic write mqtt/valve/#\n").unwrap();
+    let text = format!(
+        "persistence true\npersistence_location {}\ncheck_retain_source true",
+        folder.path().display()
+    );
+    let listener = site.listener_with(None, configured(&text).acl_file(acl)).await;
+    assert_eq!(Client::subscriber(&listener, clean(""), "mqtt/#", Level0).await.rest().await, ["closed"]);
+}

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use mqtt_proto::QoS::{self, Level0, Level1};
-use mqtt_proto::v5::{Connect, LastWill, UserProperty};
+use mqtt_proto::QoS::{self, Level0, Level1, Level2};
+use mqtt_proto::v5::{Connect, LastWill, Publish, UserProperty};
 use peerchannel_simnet::Conditions;
 use tokio::time::{Instant, sleep};
 
@@ -154,4 +154,62 @@ async fn persistent_session_gets_each_message_once_if_its_listener_crashes_durin
         texts.sort_by_key(|text| text.parse::<usize>().unwrap());
         assert_eq!(texts, numbers(0..500), "crash after {crash_ms} ms");
     }
+}
+
+/// Checks the queue of a session whose listener has crashed. All messages have the same publish time.
+async fn check_replayed_burst(topics: usize, count: usize, padding: usize) {
+    let mut site = Site::new();
+    let listener = site.stored().await;
+    Client::subscriber(&listener, persistent("absent"), "plant/#", Level1).await.disconnect().await;
+    let mut node = Client::connect(&listener, clean("node")).await;
+    for number in 0..count {
+        let payload = format!("{number}{}", " ".repeat(padding));
+        node.publish(&format!("plant/{}", number % topics), payload, Level1).await;
+    }
+    let listener = site.restart(listener).await;
+    let texts = Client::resume(&listener, "absent").await.rest().await;
+    assert_eq!(texts.iter().map(|text| text.trim_end()).collect::<Vec<_>>(), numbers(0..count));
+}
+
+#[tokio::test(start_paused = true)]
+async fn replay_restores_the_order_of_a_burst_of_large_messages() {
+    check_replayed_burst(7, 50, 300_000).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn replay_restores_the_order_of_a_burst_of_many_messages() {
+    check_replayed_burst(6, 20_000, 0).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn replay_restores_the_order_across_more_topics_than_one_request_names() {
+    let mut site = Site::new();
+    let (first, second) = (site.listener(None).await, site.listener(None).await);
+    wait(5).await;
+    Client::subscriber(&second, persistent("absent"), "plant/#", Level1).await.disconnect().await;
+    let mut node = Client::connect(&first, clean("node")).await;
+    for number in 0..15_000 {
+        node.publish(&format!("plant/{}", number % 5000), number.to_string(), Level1).await;
+    }
+    site.kill(second);
+    wait(20).await;
+    assert_eq!(Client::resume(&first, "absent").await.rest().await, numbers(0..15_000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn qos2_messages_that_are_sent_again_keep_their_order() {
+    let mut site = Site::new();
+    let (first, second) = cluster(&mut site).await;
+    let mut host = Client::subscriber(&second, clean("host"), "plant/#", Level0).await;
+    let mut node = Client::connect(&first, persistent("node")).await;
+    site.isolate(&first);
+    wait(20).await;
+    for number in 0..20 {
+        let publish = node.message(&format!("plant/{}", number * number % 11), number.to_string(), Level2);
+        assert_eq!(node.try_publish(Publish { dup: true, ..publish }).await, Some(0));
+    }
+    site.heal();
+    assert_eq!(host.texts(20).await, numbers(0..20));
 }

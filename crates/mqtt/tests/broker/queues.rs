@@ -56,6 +56,28 @@ async fn connected_client_loses_nothing_to_the_limits() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn backlog_of_a_connected_client_survives_its_reconnect() {
+    for restarts in [false, true] {
+        let (mut site, options) = (Site::new(), configured("max_queued_messages 5"));
+        let mut listener = site.listener_with(Some(SimulatedDisk::default()), options.clone()).await;
+        let reader = Client::subscriber(&listener, persistent("reader"), "t/#", Level1).await;
+        let mut publisher = Client::connect(&listener, clean("publisher")).await;
+        // These are more than its queue holds.
+        for number in 0..30 {
+            publisher.publish("t/0", format!("{number}{}", " ".repeat(900_000)), Level1).await;
+        }
+        wait(1).await;
+        drop(reader);
+        wait(3).await;
+        if restarts {
+            listener = site.listener_with(site.kill(listener), options).await;
+        }
+        let texts = Client::resume(&listener, "reader").await.rest().await;
+        assert_eq!(texts.iter().map(|text| text.trim_end()).collect::<Vec<_>>(), numbers(0..30));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn limit_holds_across_a_restart() {
     let (mut site, options) = (Site::new(), configured("max_queued_messages 5"));
     let listener = site.listener_with(Some(SimulatedDisk::default()), options.clone()).await;
