@@ -47,6 +47,7 @@ pub(crate) fn run(input: &[u8]) {
             ReplayRequest::List(_, query) => Answer::list(query),
             ReplayRequest::Values(_, query) => Answer::values(query),
             ReplayRequest::ValuesAndDamage(query) => Answer::values_and_damage(query),
+            ReplayRequest::Lookup(_, lookup) => Answer::lookup(lookup),
             ReplayRequest::Read(_, ranges) => Answer::read(ranges),
             ReplayRequest::Summary(_, query) => Answer::summary(query),
             _ => continue,

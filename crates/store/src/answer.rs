@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 
 use peerchannel_wire::{
-    Channels, Listed, ReplayEnd, ReplayQuery, ReplayReply, Right, Rights, Scan, ScanEnd, Scanned, Sequence,
-    StreamId, StreamRange, Window,
+    Channels, Listed, Lookup, ReplayEnd, ReplayQuery, ReplayReply, Right, Rights, Scan, ScanEnd, Scanned,
+    Sequence, StreamId, StreamRange, Window,
 };
 
 use crate::described::Described;
@@ -51,6 +51,7 @@ enum Phase {
     List { query: ReplayQuery, starts: HashMap<StreamId, Start>, after: Option<StreamId> },
     Values { query: ReplayQuery, after: Option<ValueKey>, lists_damage: bool },
     DamagedValues { query: ReplayQuery, after: Option<ValueKey> },
+    Lookup(Lookup),
     Read(Merge),
     Summary { query: ReplayQuery, summary: Summary },
 }
@@ -107,6 +108,12 @@ impl Answer {
             query.channels.clone(),
             Phase::Values { after: query.after.clone(), query, lists_damage: true },
         )
+    }
+
+    /// Creates an answer with the latest values of some keys, ordered by channel and key.
+    #[must_use]
+    pub const fn lookup(lookup: Lookup) -> Self {
+        Self::new(Channels::All, Phase::Lookup(lookup))
     }
 
     /// Creates an answer with the batches in `ranges`, ordered by publish time. Each stream stays in sequence
@@ -198,6 +205,19 @@ impl Answer {
                 frames.extend(page.items.into_iter().map(ReplayReply::DamagedValue));
                 *after = page.next;
                 after.is_some()
+            }
+            Phase::Lookup(Lookup { keys, .. }) => {
+                let mut described = Described::default();
+                let mut bytes = 0;
+                while bytes < PAGE_BYTES
+                    && let Some((key, since_ms)) = keys.pop_first()
+                {
+                    let Some((value, publisher)) = log.value(&key, since_ms)? else { continue };
+                    bytes += value.batch.encoded().len();
+                    frames.extend(described.frame_before(&value.stream, || Ok(publisher))?);
+                    frames.push(ReplayReply::Batch(value));
+                }
+                !keys.is_empty()
             }
             Phase::Read(merge) => merge.page(log, &mut frames)?,
             Phase::Summary { query, summary } => {

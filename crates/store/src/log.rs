@@ -107,6 +107,28 @@ pub trait Log {
         after: Option<&ValueKey>,
     ) -> Result<Page<(LoggedBatch, Option<PublisherRecord>), ValueKey>, StoreError>;
 
+    /// Returns the latest value of one key, as [`values`](Self::values) does, unless it was published before `since_ms`.
+    fn value(
+        &self,
+        key: &ValueKey,
+        since_ms: u64,
+    ) -> Result<Option<(LoggedBatch, Option<PublisherRecord>)>, StoreError> {
+        let query = ReplayQuery::new(Channels::One(key.0.clone()));
+        let is_wanted = |value: &LoggedBatch| {
+            value.batch.published_ms() >= since_ms
+                && value.value_key().is_some_and(|(other, _)| other == *key)
+        };
+        let mut after = None;
+        loop {
+            let Page { items, next } = self.values(&query, after.as_ref())?;
+            let found = items.into_iter().find(|(value, _)| is_wanted(value));
+            if found.is_some() || next.is_none() {
+                return Ok(found);
+            }
+            after = next;
+        }
+    }
+
     /// Returns a page of the selected latest values that were lost to damage, ordered by channel and key.
     fn damaged_values(
         &self,

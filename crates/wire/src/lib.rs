@@ -81,6 +81,7 @@ mod id;
 mod introduction;
 mod large;
 pub mod limits;
+mod lookup;
 mod member;
 mod member_list;
 mod name;
@@ -145,6 +146,7 @@ pub use history::{HistoryAnswer, HistoryAsk, HistoryList, HistoryPart, HistoryPu
 pub use id::{Epoch, LinkNumber, MeshId, NodeId, ParseNodeIdError, Sequence, Signature};
 pub use introduction::{Introduce, Introduced};
 pub use large::{Assembly, Chunk, Large, Manifest, Put, Supply};
+pub use lookup::Lookup;
 pub use member::{Client, Member, MemberFacts, MemberRecord, MemberStatus, UnsignedMember};
 pub use name::{ChannelName, MemberName, MeshName, NameError};
 pub use neighborhood::{Balance, Coordinate, LinkKind, Pong, Shuffle, ShuffledNode};

@@ -244,6 +244,9 @@ pub const TICKET_WEBSOCKETS_MAX: usize = 4;
 /// request fits in [`REPLAY_REQUEST_MAX`].
 pub const REPLAY_RANGES_MAX: usize = 4096;
 
+/// Maximum number of keys in one [`Lookup`](crate::Lookup). The longest one takes 210 kB.
+pub const LOOKUP_KEYS_MAX: usize = 1024;
+
 /// Maximum number of streams in one reply to an archive scan, or in one lookup by stream id. A cursor that
 /// lists this many streams takes 70 kB.
 pub const SCAN_STREAMS_MAX: usize = 1024;

@@ -16,6 +16,7 @@ use crate::generated as proto;
 use crate::generated::{replay_query, replay_reply, replay_request};
 use crate::id::{NodeId, Sequence};
 use crate::limits::{KEY_MAX, REPLAY_FAILURE_MAX, REPLAY_RANGES_MAX, REPLAY_SPANS_MAX};
+use crate::lookup::Lookup;
 use crate::member::MemberRecord;
 use crate::name::ChannelName;
 use crate::pattern::{ChannelPattern, Channels};
@@ -67,6 +68,9 @@ pub enum ReplayRequest {
     TakeOver,
     /// Asks the member to pass the next request on to the memory of another one. [`ReplayReply::End`] accepts.
     Forward(NodeId),
+    /// Requests the [`Values`](Self::Values) of some keys. After the answer, the session accepts another lookup. Earlier
+    /// releases also send other values, and then end the session.
+    Lookup(Tier, Lookup),
 }
 
 /// The streams or values that a request is about.
@@ -272,7 +276,9 @@ impl ReplayRequest {
             Self::TakeOver => (Tier::Memory, Kind::TakeOver(true)),
             Self::Forward(member) => (Tier::Memory, Kind::Forward(Bytes::copy_from_slice(member.as_bytes()))),
             Self::Scan(tier, scan) => (*tier, Kind::List(scan.query.to_proto())),
+            Self::Lookup(tier, lookup) => (*tier, Kind::Values(lookup.covering_query().to_proto())),
         };
+        let lookup = if let Self::Lookup(_, lookup) = self { Some(lookup.encode()) } else { None };
         let scan = if let Self::Scan(_, scan) = self { Some(scan.encode()) } else { None };
         encode_framed(&proto::ReplayRequest {
             archive: tier == Tier::Archive,
@@ -280,6 +286,7 @@ impl ReplayRequest {
             scan,
             damaged_values: matches!(self, Self::ValuesAndDamage(_)),
             summary: matches!(self, Self::Summary(..)),
+            lookup,
         })
     }
 
@@ -297,6 +304,9 @@ impl ReplayRequest {
                 (query, None) if message.summary => Self::Summary(tier, query),
                 (query, None) => Self::List(tier, query),
             },
+            Kind::Values(_) if let Some(lookup) = message.lookup => {
+                Self::Lookup(tier, Lookup::decode(lookup)?)
+            }
             Kind::Values(query) if message.archive && message.damaged_values => {
                 Self::ValuesAndDamage(ReplayQuery::from_proto(query)?)
             }
@@ -478,7 +488,9 @@ mod tests {
     use crate::batch::UnsignedBatch;
     use crate::frame::FrameDecoder;
     use crate::id::Epoch;
-    use crate::limits::{FRAMED_BODY_MAX, REPLAY_REPLY_MAX, REPLAY_REQUEST_MAX, SEQUENCE_MAX};
+    use crate::limits::{
+        FRAMED_BODY_MAX, LOOKUP_KEYS_MAX, REPLAY_REPLY_MAX, REPLAY_REQUEST_MAX, SEQUENCE_MAX,
+    };
 
     fn seq(number: u64) -> Sequence {
         Sequence::new(number).unwrap()
@@ -590,6 +602,34 @@ mod tests {
         let known =
             proto::ReplayRequest { damaged_values: false, ..proto::ReplayRequest::decode(frame).unwrap() };
         assert_eq!(encode_framed(&known), ReplayRequest::Values(Tier::Archive, query).encode());
+    }
+
+    #[test]
+    fn older_release_decodes_lookup_as_request_for_values_that_include_its_keys() {
+        let key = |channel, key: &'static str| (stream(channel).channel, Bytes::from(key));
+        for (other, channels) in [("a", Channels::One(stream("a").channel)), ("b", Channels::All)] {
+            let lookup = Lookup { keys: [(key("a", "k2"), 7), (key(other, "k3"), 5)].into() };
+            let request = ReplayRequest::Lookup(Tier::Memory, lookup);
+            let frame = body(&request.encode(), REPLAY_REQUEST_MAX);
+            assert_eq!(ReplayRequest::decode(frame.clone()), Ok(request));
+            let known = proto::ReplayRequest { lookup: None, ..proto::ReplayRequest::decode(frame).unwrap() };
+            let query = ReplayQuery {
+                window: Window::Since(5),
+                after: Some(key("a", "k1")),
+                ..ReplayQuery::new(channels)
+            };
+            assert_eq!(encode_framed(&known), ReplayRequest::Values(Tier::Memory, query).encode());
+        }
+    }
+
+    #[test]
+    fn lookup_is_limited_and_the_largest_fits_a_request() {
+        let channel = stream(&"c".repeat(127)).channel;
+        for (count, is_valid) in [(LOOKUP_KEYS_MAX, true), (LOOKUP_KEYS_MAX + 1, false)] {
+            let keys = (0..count).map(|key| ((channel.clone(), format!("{key:064}").into()), u64::MAX));
+            let request = ReplayRequest::Lookup(Tier::Archive, Lookup { keys: keys.collect() });
+            assert_eq!(ReplayRequest::decode(body(&request.encode(), REPLAY_REQUEST_MAX)).is_ok(), is_valid);
+        }
     }
 
     #[test]

@@ -236,6 +236,11 @@ impl Values {
         channels.flat_map(|(_, values)| values).map(|(key, value)| (key, &value.stream, &value.retained))
     }
 
+    /// Returns the value of a key.
+    pub(super) fn of_key(&self, channel: &ChannelName, key: &[u8]) -> Option<(&StreamId, &Retained)> {
+        self.value_of(channel, key).map(|value| (&value.stream, &value.retained))
+    }
+
     fn insert(&mut self, key: Bytes, value: Value) {
         let channel = value.stream.channel.clone();
         self.remove(&channel, &key);

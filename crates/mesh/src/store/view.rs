@@ -93,11 +93,21 @@ impl<'a> Retention<'a> {
         channels: &Channels,
         after: Option<&(ChannelName, Bytes)>,
     ) -> impl Iterator<Item = (&'a StreamId, &'a Arc<Batch>)> {
-        let start = after.map_or(Bound::Unbounded, |(channel, _)| Bound::Included(channel));
-        self.store.values.iter_from(start).filter_map(move |(key, stream, retained)| {
-            let is_after = after.is_none_or(|after| (&stream.channel, key) > (&after.0, &after.1));
-            (is_after && channels.contains(&stream.channel)).then_some((stream, &retained.batch))
-        })
+        let only = channels.name();
+        let start = after.map(|(channel, _)| channel).max(only).map_or(Bound::Unbounded, Bound::Included);
+        let candidates = self.store.values.iter_from(start);
+        candidates
+            .take_while(move |(_, stream, _)| only.is_none_or(|only| stream.channel == *only))
+            .filter_map(move |(key, stream, retained)| {
+                let is_after = after.is_none_or(|after| (&stream.channel, key) > (&after.0, &after.1));
+                (is_after && channels.contains(&stream.channel)).then_some((stream, &retained.batch))
+            })
+    }
+
+    /// Returns the latest value of one key, as [`values`](Self::values) does.
+    #[must_use]
+    pub fn value(self, channel: &ChannelName, key: &[u8]) -> Option<(&'a StreamId, &'a Arc<Batch>)> {
+        self.store.values.of_key(channel, key).map(|(stream, retained)| (stream, &retained.batch))
     }
 
     /// Returns the messages that are retained of one stream.

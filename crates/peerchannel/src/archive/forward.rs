@@ -57,6 +57,9 @@ fn forwarded_tier(own: &Rights, reader: &Rights, request: &ReplayRequest) -> Opt
         ReplayRequest::Summary(tier, query) => (*tier, counts_alike(query)),
         ReplayRequest::Values(tier, query) => (*tier, gets(&query.channels)),
         ReplayRequest::ValuesAndDamage(query) => (Tier::Archive, gets(&query.channels)),
+        ReplayRequest::Lookup(tier, lookup) => {
+            (*tier, lookup.keys.keys().all(|(channel, _)| gets(&Channels::One(channel.clone()))))
+        }
         ReplayRequest::Read(tier, ranges) => {
             (*tier, ranges.iter().all(|range| gets(&Channels::One(range.stream().channel.clone()))))
         }

@@ -98,6 +98,7 @@ impl Server {
             Ok(Ok(ReplayRequest::Receipts)) => self.serve_receipts(&mut frames).await,
             Ok(Ok(ReplayRequest::TakeOver)) => self.take_over(frames.stream()).await,
             Ok(Ok(ReplayRequest::Forward(member))) => self.forward(&mut frames, member).await,
+            Ok(Ok(request @ ReplayRequest::Lookup(..))) => self.serve_lookups(&mut frames, request).await,
             Ok(Ok(request)) => self.answer(frames.stream(), request).await,
             Ok(Err(error)) => Err(error),
             Err(elapsed) => Err(elapsed.into()),
@@ -122,6 +123,22 @@ impl Server {
         }
     }
 
+    /// Answers lookups until the member asks for none.
+    async fn serve_lookups(
+        &self,
+        frames: &mut FrameReader<MemberStream>,
+        mut request: ReplayRequest,
+    ) -> Result<(), SessionError> {
+        loop {
+            self.answer(frames.stream(), request).await?;
+            request = match frames.request(SESSION_TIMEOUT).await {
+                Ok(next @ ReplayRequest::Lookup(..)) => next,
+                Ok(_) => return Err(SessionError::Violation("a request out of turn")),
+                Err(_) => return Ok(()),
+            };
+        }
+    }
+
     /// Copies what a leaving member retains, and confirms that.
     async fn take_over(&self, stream: &mut MemberStream) -> Result<(), SessionError> {
         let _turn = timeout(SESSION_TIMEOUT, self.takeovers.acquire()).await?;
@@ -142,6 +159,7 @@ impl Server {
         if let ReplayRequest::List(Tier::Archive, _)
         | ReplayRequest::Scan(Tier::Archive, _)
         | ReplayRequest::Values(Tier::Archive, _)
+        | ReplayRequest::Lookup(Tier::Archive, _)
         | ReplayRequest::Summary(Tier::Archive, _)
         | ReplayRequest::ValuesAndDamage(_) = request
             && let Some(store) = &self.store

@@ -259,4 +259,19 @@ impl Log for Memory<'_> {
             Page { items, next: None }
         }))
     }
+
+    fn value(
+        &self,
+        (channel, key): &ValueKey,
+        since_ms: u64,
+    ) -> Result<Option<(LoggedBatch, Option<PublisherRecord>)>, StoreError> {
+        Ok(self.core.with(|core, _| {
+            let (stream, batch) = core.retention().value(channel, key)?;
+            if batch.published_ms() < since_ms {
+                return None;
+            }
+            let value = LoggedBatch { stream: stream.clone(), batch: batch.clone(), stored_ms: 0 };
+            Some((value, record_of(core, stream.origin).or_else(|| self.former(stream))))
+        }))
+    }
 }

@@ -14,6 +14,7 @@
 
 mod channels;
 mod items;
+mod lookups;
 mod own_start;
 mod purges;
 mod restore;
@@ -30,6 +31,7 @@ mod verify;
 
 pub(crate) use self::channels::list_channels;
 pub(crate) use self::items::report;
+pub(crate) use self::lookups::Lookups;
 pub(crate) use self::own_start::OwnStart;
 pub(crate) use self::purges::purged;
 pub(crate) use self::restore::{Keeper, hand_over, heir};
@@ -39,5 +41,5 @@ pub(crate) use self::source::{LocalAnswer, Reading, SESSION_TIMEOUT};
 pub(crate) use self::subscriber::{HistoryFilter, HistorySink};
 pub(crate) use self::task::Replays;
 pub(crate) use self::value_sources::{ANSWER_WAIT, ask_all, fetch_values, learn_own_values, value_sources};
-pub(crate) use self::values::{Value, learn};
+pub(crate) use self::values::Value;
 pub(crate) use self::verify::Verifier;

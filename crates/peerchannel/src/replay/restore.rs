@@ -14,7 +14,7 @@ use peerchannel_wire::{Channels, NodeId, ReplayQuery, ReplayReply, ReplayRequest
 
 use super::session::{FrameReader, SessionError, connect};
 use super::source::{Reading, SEARCH_MAX};
-use super::values::{Value, learn_with};
+use super::values::{Value, learn};
 use super::verify::Verifier;
 use crate::host::{Host, Seniority};
 use crate::types::StreamError;
@@ -128,7 +128,7 @@ async fn restore(host: &Arc<Host>, member: NodeId, archived: &[Channels]) -> Res
     let source = Source::memory(Some(member));
     let query = ReplayQuery::new(Channels::All);
     let is_wanted = |value: &Value| !covers(archived, &Channels::One(value.key.0.clone()));
-    learn_with(host, source, query.clone(), None, is_wanted, Verifier::for_memory()).await?;
+    learn(host, source, query.clone(), is_wanted, Verifier::for_memory()).await?;
 
     let mut listing = Reading::open(host, source, ReplayRequest::List(Tier::Memory, query)).await?;
     let mut missing = Vec::new();

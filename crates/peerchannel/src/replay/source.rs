@@ -123,6 +123,14 @@ impl Reading {
         Ok(Self(Inner::Remote(Box::new(FrameReader::of_replies(stream)), limit)))
     }
 
+    /// Sends a further request in a remote session whose answer has ended.
+    pub(super) async fn ask_again(&mut self, request: &ReplayRequest) -> Result<(), SessionError> {
+        match &mut self.0 {
+            Inner::Remote(frames, _) => write_frames(frames.stream(), &request.encode()).await,
+            Inner::Local(..) => Err(SessionError::Violation("a request out of turn")),
+        }
+    }
+
     /// Returns the next frame other than a publisher's record, and the record that precedes it.
     pub(super) async fn next_with_publisher(
         &mut self,
@@ -189,6 +197,7 @@ impl LocalAnswer {
             ReplayRequest::Scan(tier, scan) => (tier, Answer::scan(*scan, host.now_ms())),
             ReplayRequest::Values(tier, query) => (tier, Answer::values(query)),
             ReplayRequest::ValuesAndDamage(query) => (Tier::Archive, Answer::values_and_damage(query)),
+            ReplayRequest::Lookup(tier, lookup) => (tier, Answer::lookup(lookup)),
             ReplayRequest::Read(tier, ranges) => (tier, Answer::read(ranges)),
             ReplayRequest::Summary(tier, query) => (tier, Answer::summary(query)),
             _ => return Err(SessionError::Violation("a request out of turn")),

@@ -90,4 +90,12 @@ impl Log for Unexpired<'_> {
         page.items.retain(|(value, _)| self.store.is_purged(value) != Ok(true));
         Ok(page)
     }
+
+    fn value(
+        &self,
+        key: &ValueKey,
+        since_ms: u64,
+    ) -> Result<Option<(LoggedBatch, Option<PublisherRecord>)>, StoreError> {
+        Ok(self.memory.value(key, since_ms)?.filter(|(value, _)| self.store.is_purged(value) != Ok(true)))
+    }
 }

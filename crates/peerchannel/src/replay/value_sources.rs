@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use super::roster::archive_sources;
 use super::session::SessionError;
 use super::values::learn;
+use super::verify::Verifier;
 use crate::host::Host;
 
 /// `ANSWER_WAIT` is how long this node waits for an archive to answer a query for values, when the caller
@@ -95,7 +96,7 @@ pub(crate) async fn fetch_values(host: &Arc<Host>, sources: Vec<Source>, query: 
     let ask = |source| {
         let host = host.clone();
         let query = query.clone();
-        async move { learn(&host, source, query, None, |_| true).await }
+        async move { learn(&host, source, query, |_| true, Verifier::default()).await }
     };
     ask_all(sources, archives_min, ask).await.into_iter().map(|(source, ())| source).collect()
 }

@@ -19,39 +19,50 @@ pub(crate) struct Value {
     pub(crate) logged: LoggedBatch,
 }
 
-/// Fetches one source's values in key order, and passes those that `select` accepts to the core. Stops at the
-/// key `through`, if given.
-pub(crate) async fn learn(
+/// Where the reading of an answer has stopped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stop {
+    AtEnd,
+    PastLastKey,
+}
+
+/// Fetches one source's values in key order, and passes those that `select` accepts to the core.
+pub(super) async fn learn(
     host: &Arc<Host>,
     source: Source,
     query: ReplayQuery,
-    through: Option<ValueKey>,
     select: impl FnMut(&Value) -> bool,
-) -> Result<(), SessionError> {
-    learn_with(host, source, query, through, select, Verifier::default()).await
-}
-
-pub(super) async fn learn_with(
-    host: &Arc<Host>,
-    source: Source,
-    mut query: ReplayQuery,
-    through: Option<ValueKey>,
-    mut select: impl FnMut(&Value) -> bool,
-    mut verifier: Verifier,
+    verifier: Verifier,
 ) -> Result<(), SessionError> {
     let mut reading = Reading::open(host, source, ReplayRequest::Values(source.tier, query.clone())).await?;
-    while through.is_none() || query.after < through {
+    read_values(host, (source, &mut reading), query, None, select, verifier).await?;
+    Ok(())
+}
+
+/// Reads an answer with values, up to the key `last` if there is one.
+pub(super) async fn read_values(
+    host: &Arc<Host>,
+    (source, reading): (Source, &mut Reading),
+    mut query: ReplayQuery,
+    last: Option<&ValueKey>,
+    mut select: impl FnMut(&Value) -> bool,
+    mut verifier: Verifier,
+) -> Result<Stop, SessionError> {
+    loop {
         let (publisher, frame) = reading.next_with_publisher().await?;
         if let Some(publisher) = publisher {
             verifier.learn(host, source, publisher)?;
         }
         let logged = match frame {
-            ReplayReply::End(_) => break,
+            ReplayReply::End(_) => return Ok(Stop::AtEnd),
             ReplayReply::Batch(logged) if query.contains(&logged.stream) => logged,
             _ => return Err(SessionError::Violation("a frame that was not asked for")),
         };
         let in_order = logged.value_key().filter(|(key, _)| Some(key) > query.after.as_ref());
         let (key, sequence) = in_order.ok_or(SessionError::Violation("a value out of order"))?;
+        if last.is_some_and(|last| key > *last) {
+            return Ok(Stop::PastLastKey);
+        }
         let value =
             Value { key, sequence, stamp: ValueStamp::new(&logged.stream, &logged.batch, sequence), logged };
         if select(&value) {
@@ -62,7 +73,6 @@ pub(super) async fn learn_with(
         }
         query.after = Some(value.key);
     }
-    Ok(())
 }
 
 /// Passes a verified value to the core. If the propagation filter or a missing certificate forbids retaining

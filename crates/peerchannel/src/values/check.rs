@@ -1,15 +1,15 @@
 //! The task that checks whether a value written earlier supersedes one of this node's writes of a key, and if
 //! so republishes the write.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use peerchannel_catchup::Source;
 use peerchannel_mesh::Unsent;
 use peerchannel_runtime::time::{Instant, sleep, sleep_until, timeout};
 use peerchannel_store::ValueKey;
-use peerchannel_wire::ChannelName;
+use peerchannel_wire::{ChannelName, Channels, Tier};
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
@@ -17,13 +17,15 @@ use super::KeyedWrites;
 use super::rivals::{OwnValue, find};
 use super::slot::{Checked, Slot, Verdict, Write};
 use crate::host::{Accepted, Host, PublishLane, WhenBusy};
-use crate::replay::ANSWER_WAIT;
+use crate::replay::{ANSWER_WAIT, value_sources};
 use crate::types::{Left, PublishError};
 
-/// Maximum number of channels whose writes are checked for conflicting values at once. Each check opens
-/// sessions to other members. At this limit, the checks use a quarter of the sessions that a member accepts
-/// from one node.
+/// Maximum number of concurrent checks for conflicting values. Each has a session with each of its sources. At
+/// this limit, the checks use a quarter of the sessions that a member accepts from one node.
 const CHECKS_MAX: usize = 4;
+
+/// Maximum number of channels in one check (a guess).
+const CHANNELS_MAX: usize = 256;
 
 /// Delay before retrying a failed check for conflicting values. Writes that no caller is waiting for are
 /// polled at the same interval (a guess).
@@ -49,16 +51,17 @@ impl KeyedWrites {
     /// Checks writes for conflicting values whenever a channel is due, until the node leaves the mesh.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut tasks = JoinSet::new();
-        let mut busy = HashMap::<_, ChannelName>::new();
+        let mut busy = HashMap::<_, HashSet<ChannelName>>::new();
         let mut readiness = self.host.watches().readiness();
         let mut next_poll = Instant::now();
         loop {
             while busy.len() < CHECKS_MAX {
-                let due = self.lock().take_due(|channel| busy.values().any(|other| other == channel));
-                let Some((channel, archives)) = due else { break };
-                let check = self.clone().check_paced(channel.clone(), archives);
-                busy.insert(tasks.spawn(check.in_current_span()).id(), channel);
+                let due = self.take_due(|channel| busy.values().any(|others| others.contains(channel)));
+                let Some((channels, archives)) = due else { break };
+                let check = self.clone().check_paced(channels.clone(), archives);
+                busy.insert(tasks.spawn(check.in_current_span()).id(), HashSet::from_iter(channels));
             }
+            let idle_until = self.lookups.close_idle();
             let is_online = readiness.borrow_and_update().online;
             if is_online {
                 self.lock().note_online();
@@ -75,37 +78,61 @@ impl KeyedWrites {
                     next_poll = Instant::now() + RECHECK_INTERVAL;
                 }
                 () = self.wanted.notified() => {}
+                () = sleep_until(idle_until.unwrap_or(next_poll)), if idle_until.is_some() => {}
                 changed = readiness.changed() => if changed.is_err() { return },
             }
         }
     }
 
-    async fn check_paced(self: Arc<Self>, channel: ChannelName, archives_min: usize) {
-        if !matches!(self.check(&channel, archives_min).await, Ok(true)) {
+    /// Takes the next due channel that is not busy, and the others that need answers from the same sources. Also returns
+    /// the number of archives that must answer.
+    fn take_due(&self, is_busy: impl Fn(&ChannelName) -> bool) -> Option<(Vec<ChannelName>, usize)> {
+        let (mut channels, archives_min) = {
+            let table = self.lock();
+            let mut due = table.due().filter(|(channel, _)| !is_busy(channel)).take(CHANNELS_MAX).peekable();
+            let archives_min = due.peek()?.1;
+            let alike = due.filter(|(_, archives)| *archives == archives_min);
+            (alike.map(|(channel, _)| channel.clone()).collect(), archives_min)
+        };
+        retain_alike(&self.host, &mut channels, archives_min);
+        self.lock().take(&channels);
+        Some((channels, archives_min))
+    }
+
+    async fn check_paced(self: Arc<Self>, channels: Vec<ChannelName>, archives_min: usize) {
+        if !matches!(self.check(channels, archives_min).await, Ok(true)) {
             self.checks.send_replace(());
             sleep(RECHECK_INTERVAL).await;
         }
     }
 
     /// Asks archives and neighbors whether other values supersede this node's unconfirmed writes in
-    /// `channel`, and republishes writes where needed. Returns whether enough sources answered.
-    async fn check(&self, channel: &ChannelName, archives_min: usize) -> Result<bool, PublishError> {
+    /// `channels`, and republishes writes where needed. Returns whether that has succeeded.
+    async fn check(&self, mut channels: Vec<ChannelName>, archives_min: usize) -> Result<bool, Left> {
         let host = &self.host;
         if host.is_online() {
             let _ = timeout(ANSWER_WAIT, host.settled()).await;
         }
-        let (subjects, claims) = self.open_writes(channel, archives_min)?;
+        // The archives may have changed meanwhile. A channel that is left out becomes due again.
+        let sources = retain_alike(host, &mut channels, archives_min);
+        let (subjects, claims) = self.open_writes(&channels, archives_min)?;
         if subjects.is_empty() {
             return Ok(true);
         }
-        let mut findings = find(host, channel, claims, archives_min).await;
+        let mut findings = find(host, &self.lookups, sources, claims, archives_min).await;
+        let mut has_failed = false;
         let is_answered = findings.answers > 0 || host.members().has_legacy_neighbor();
         for subject in subjects.into_iter().filter(|subject| is_answered || subject.is_trusted) {
-            let verdict =
-                subject.slot.lock().evaluate(subject.number, findings.rivals.remove(&subject.key.1));
+            let verdict = subject.slot.lock().evaluate(subject.number, findings.rivals.remove(&subject.key));
             let message = match verdict {
                 Verdict::Stands => Some(subject.message.clone()),
-                Verdict::Republish => self.republish(host, &subject).await?,
+                Verdict::Republish => {
+                    let Ok(message) = self.republish(host, &subject).await else {
+                        has_failed = true;
+                        continue;
+                    };
+                    message
+                }
                 Verdict::Undecided => None,
             };
             let mut table = self.lock();
@@ -131,21 +158,23 @@ impl KeyedWrites {
             }
         }
         // `publish_now` cannot wait for the value clock, so refresh the clock for its later writes.
-        self.clock.refresh(host, channel)?;
-        Ok(is_answered && findings.archives >= archives_min)
+        for channel in &channels {
+            self.clock.refresh(host, channel)?;
+        }
+        Ok(!has_failed && is_answered && findings.archives >= archives_min)
     }
 
-    /// Returns this node's writes in `channel` that must be checked for conflicting values, at most one per
+    /// Returns this node's writes in `channels` that must be checked for conflicting values, at most one per
     /// key.
     ///
     /// A write that was already checked is included if a caller is waiting for it and fewer than
     /// `archives_min` archives answered that check.
     fn open_writes(
         &self,
-        channel: &ChannelName,
+        channels: &[ChannelName],
         archives_min: usize,
-    ) -> Result<(Vec<Subject>, BTreeMap<Bytes, OwnValue>), Left> {
-        let slots = self.lock().slots_of(channel);
+    ) -> Result<(Vec<Subject>, BTreeMap<ValueKey, OwnValue>), Left> {
+        let slots = channels.iter().flat_map(|channel| self.lock().slots_of(channel));
         let mut subjects = Vec::new();
         let mut claims = BTreeMap::new();
         for (key, slot) in slots {
@@ -163,7 +192,7 @@ impl KeyedWrites {
             let message = write.accepted.clone();
             let is_trusted = write.is_trusted();
             drop(state);
-            subjects.push(Subject { key: (channel.clone(), key), slot, number, message, is_trusted });
+            subjects.push(Subject { key, slot, number, message, is_trusted });
         }
         Ok((subjects, claims))
     }
@@ -196,6 +225,19 @@ impl KeyedWrites {
         }
         Ok(Some(accepted))
     }
+}
+
+/// Returns the sources to ask about the first of `channels`, and removes the channels that have other ones. Neighbors
+/// are asked only if no archive has to answer.
+fn retain_alike(host: &Host, channels: &mut Vec<ChannelName>, archives_min: usize) -> Vec<Source> {
+    let sources_of = |channel: &ChannelName| {
+        let mut sources = value_sources(host, &Channels::One(channel.clone()));
+        sources.retain(|source| archives_min == 0 || source.tier == Tier::Archive);
+        sources
+    };
+    let sources = channels.first().map_or_default(sources_of);
+    channels.extract_if(1.., |channel| sources_of(channel) != sources).for_each(drop);
+    sources
 }
 
 fn claim(host: &Host, write: &mut Write) -> Result<OwnValue, Left> {

@@ -40,6 +40,7 @@ use self::value_clock::ValueClock;
 use crate::host::{Accepted, Host, PublishLane, WhenBusy};
 use crate::outbox::PublishPath;
 use crate::platform::SleepClock;
+use crate::replay::Lookups;
 use crate::types::{Left, PublishError};
 
 /// Publishes and confirms this node's writes of key values in one mesh.
@@ -47,6 +48,7 @@ pub(crate) struct KeyedWrites {
     host: Arc<Host>,
     path: PublishPath,
     clock: ValueClock,
+    lookups: Arc<Lookups>,
     table: Mutex<Table>,
     /// Wakes the task that checks writes for conflicting values. Notified when a check is due or a write is
     /// added to `Table::pinned`.
@@ -74,6 +76,7 @@ impl KeyedWrites {
             host,
             path,
             clock: ValueClock::new(),
+            lookups: Arc::default(),
             wanted: Notify::new(),
             checks: watch::Sender::default(),
         }

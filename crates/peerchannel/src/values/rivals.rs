@@ -4,19 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use peerchannel_catchup::Source;
 use peerchannel_mesh::Published;
 use peerchannel_runtime::time::{Instant, sleep, timeout};
-use peerchannel_store::ValueStamp;
-use peerchannel_wire::{
-    ChannelName, Channels, ReplayQuery, ReplayReply, ReplayRequest, Scan, StreamRange, Tier, Window,
-};
+use peerchannel_store::{ValueKey, ValueStamp};
+use peerchannel_wire::{Channels, ReplayQuery, ReplayReply, ReplayRequest, Scan, StreamRange, Tier};
 
 use super::precedence::{Dates, Precedence, Publication};
 use crate::host::Host;
 use crate::platform::millis;
-use crate::replay::{ANSWER_WAIT, Reading, SessionError, Value, ask_all, learn, value_sources};
+use crate::replay::{ANSWER_WAIT, Lookups, Reading, SessionError, Value, ask_all};
 
 /// The delays before successive attempts to read another member's clock.
 ///
@@ -60,13 +57,13 @@ pub(super) struct Findings {
     pub(super) archives: usize,
     /// Whether a member other than this node answered.
     pub(super) has_remote: bool,
-    pub(super) rivals: BTreeMap<Bytes, Rival>,
+    pub(super) rivals: BTreeMap<ValueKey, Rival>,
 }
 
 /// One source's values for the keys being checked, and a reading of its clock.
 #[derive(Default)]
 struct Answer {
-    values: BTreeMap<Bytes, Sighting>,
+    values: BTreeMap<ValueKey, Sighting>,
     clock: Option<ClockReading>,
 }
 
@@ -92,21 +89,19 @@ impl ClockReading {
     }
 }
 
-/// Asks a channel's archives for values that supersede the writes in `claims`, and passes those values to the
-/// core. Also asks neighbors if `archives_min` is zero.
+/// Asks `sources` for values that supersede the writes in `claims`, and passes those values to the core.
 pub(super) async fn find(
     host: &Arc<Host>,
-    channel: &ChannelName,
-    claims: BTreeMap<Bytes, OwnValue>,
+    lookups: &Arc<Lookups>,
+    sources: Vec<Source>,
+    claims: BTreeMap<ValueKey, OwnValue>,
     archives_min: usize,
 ) -> Findings {
     let claims = Arc::new(claims);
-    let mut sources = value_sources(host, &Channels::One(channel.clone()));
-    sources.retain(|source| archives_min == 0 || source.tier == Tier::Archive);
     let answers =
-        ask_all(sources, archives_min, |source| ask(host.clone(), source, channel.clone(), claims.clone()))
+        ask_all(sources, archives_min, |source| ask(host.clone(), lookups.clone(), source, claims.clone()))
             .await;
-    let rival = |(key, claim): (&Bytes, &OwnValue)| {
+    let rival = |(key, claim): (&ValueKey, &OwnValue)| {
         let sightings =
             || answers.iter().filter_map(|(_, answer)| Some((answer.values.get(key)?, answer.clock)));
         let values = sightings().map(|(sighting, _)| sighting);
@@ -129,31 +124,28 @@ pub(super) async fn find(
 
 async fn ask(
     host: Arc<Host>,
+    lookups: Arc<Lookups>,
     source: Source,
-    channel: ChannelName,
-    claims: Arc<BTreeMap<Bytes, OwnValue>>,
+    claims: Arc<BTreeMap<ValueKey, OwnValue>>,
 ) -> Result<Answer, SessionError> {
-    let query = ReplayQuery {
-        window: Window::Since(claims.values().map(|claim| claim.since_ms).min().unwrap_or_default()),
-        after: claims.keys().next().map(|first| (channel.clone(), key_before(first))),
-        ..ReplayQuery::new(Channels::One(channel.clone()))
-    };
-    let last = claims.keys().next_back().map(|last| (channel, last.clone()));
+    let keys: Vec<_> = claims.iter().map(|(key, claim)| (key.clone(), claim.since_ms)).collect();
     let mut answer = Answer::default();
     let select = |value: &Value| {
-        let Some((key, claim)) = claims.get_key_value(&value.key.1) else { return false };
+        let Some((key, claim)) = claims.get_key_value(&value.key) else { return false };
         let sighting = claim.sight(value);
         answer.values.insert(key.clone(), sighting);
         sighting.is_rival
     };
-    learn(&host, source, query, last, select).await?;
+    lookups.learn(&host, source, &keys, select).await?;
     // The earliest sent write is the most likely to have arrived.
-    let writes = claims.values().map(|claim| &claim.message);
-    let own = writes.min_by_key(|message| (message.sequence.get() == 0, message.sequence));
+    let own = claims
+        .values()
+        .min_by_key(|claim| (claim.message.sequence.get() == 0, claim.published, claim.message.sequence));
     if let Some(own) = own
         && answer.values.values().any(|value| value.is_rival && !value.is_own)
     {
-        answer.clock = timeout(ANSWER_WAIT, read_clock(&host, source, own)).await.unwrap_or_default();
+        answer.clock =
+            timeout(ANSWER_WAIT, read_clock(&host, source, &own.message)).await.unwrap_or_default();
     }
     Ok(answer)
 }
@@ -191,15 +183,6 @@ async fn read_clock(host: &Arc<Host>, source: Source, own: &Published) -> Option
         }
     }
     None
-}
-
-/// Returns a key that sorts shortly before `key`, for use as the exclusive start of a query that must include
-/// `key`.
-fn key_before(key: &[u8]) -> Bytes {
-    let mut before = key.to_vec();
-    let last = before.pop().and_then(|last| last.checked_sub(1));
-    before.extend(last);
-    before.into()
 }
 
 impl OwnValue {

@@ -63,10 +63,10 @@ impl Table {
         slot
     }
 
-    pub(super) fn slots_of(&self, channel: &ChannelName) -> Vec<(Bytes, Arc<Slot>)> {
+    pub(super) fn slots_of(&self, channel: &ChannelName) -> Vec<(ValueKey, Arc<Slot>)> {
         let slots =
             self.slots.range((channel.clone(), Bytes::new())..).take_while(|(key, _)| key.0 == *channel);
-        slots.filter_map(|(key, slot)| Some((key.1.clone(), slot.upgrade()?))).collect()
+        slots.filter_map(|(key, slot)| Some((key.clone(), slot.upgrade()?))).collect()
     }
 
     /// Keeps a key's write state alive until the write has been checked for conflicting values, unless that
@@ -103,15 +103,20 @@ impl Table {
         *due = archives.max(*due);
     }
 
-    /// Takes the next channel whose writes are due to be checked, in round-robin order and skipping busy
-    /// channels. Also returns the number of archives that must answer the check.
-    pub(super) fn take_due(
-        &mut self,
-        is_busy: impl Fn(&ChannelName) -> bool,
-    ) -> Option<(ChannelName, usize)> {
+    /// Iterates over the channels whose writes are due to be checked, in round-robin order. Each has the number of
+    /// archives that must answer.
+    pub(super) fn due(&self) -> impl Iterator<Item = (&ChannelName, usize)> {
         let after = self.last_taken.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let in_turn = self.due.range::<ChannelName, _>((after, Bound::Unbounded)).chain(&self.due);
-        let channel = in_turn.map(|(channel, _)| channel).find(|channel| !is_busy(channel))?.clone();
-        self.due.remove_entry(self.last_taken.insert(channel))
+        in_turn.take(self.due.len()).map(|(channel, archives)| (channel, *archives))
+    }
+
+    /// Notes that a check of some [due](Self::due) channels begins. The turn passes only the first of them, because
+    /// those between the others may have been left out.
+    pub(super) fn take(&mut self, channels: &[ChannelName]) {
+        for channel in channels {
+            self.due.remove(channel);
+        }
+        self.last_taken = channels.first().cloned();
     }
 }

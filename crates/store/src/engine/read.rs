@@ -207,6 +207,30 @@ impl Log for Store {
         Ok(page)
     }
 
+    fn value(
+        &self,
+        (channel, key): &ValueKey,
+        since_ms: u64,
+    ) -> Result<Option<(LoggedBatch, Option<PublisherRecord>)>, StoreError> {
+        self.read(|view, storage| {
+            let Some(ValueRow { location, record, .. }) =
+                view.get(VALUES, &record::value_key(channel, key))?
+            else {
+                return Ok(None);
+            };
+            if !record.has_body() || record.times.published_ms < since_ms {
+                return Ok(None);
+            }
+            let Some(body) = storage.body(location)? else { return Ok(None) };
+            let stream = record.stream()?;
+            let publisher = view.publisher(&stream)?;
+            Ok(Some((
+                LoggedBatch { stream, batch: parse_batch(body)?, stored_ms: record.times.stored_ms },
+                publisher,
+            )))
+        })
+    }
+
     fn damaged_values(
         &self,
         query: &ReplayQuery,

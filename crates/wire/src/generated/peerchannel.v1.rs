@@ -2349,6 +2349,10 @@ pub struct ReplayRequest {
     /// does not support summaries answers the plain `list`.
     #[prost(bool, tag = "10")]
     pub summary: bool,
+    /// An encoded `ReplayLookup`. Limits `values` to the named keys, and lets the session carry another
+    /// lookup after `end`. A member that does not support lookups answers the query, which covers the keys.
+    #[prost(bytes = "bytes", optional, tag = "13")]
+    pub lookup: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(oneof = "replay_request::Kind", tags = "2, 3, 4, 5, 6, 7, 11, 12")]
     pub kind: ::core::option::Option<replay_request::Kind>,
 }
@@ -2383,6 +2387,22 @@ pub mod replay_request {
         #[prost(bytes, tag = "12")]
         Forward(::prost::bytes::Bytes),
     }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReplayLookup {
+    /// At most 1024, in ascending order of (channel, key).
+    #[prost(message, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<ReplayKey>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplayKey {
+    #[prost(string, tag = "1")]
+    pub channel: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    /// A value that was published before this time is left out.
+    #[prost(uint64, tag = "3")]
+    pub since_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplayScan {
