@@ -8,6 +8,7 @@ use peerchannel_wire::{LoggedBatch, NodeId, Sequence, Tier};
 use crate::env::{Cut, Env, Source, store_of};
 use crate::io::Baseline;
 use crate::plan::Planner;
+use crate::revisions::Revisions;
 use crate::staleness::Staleness;
 use crate::survey::Survey;
 
@@ -22,6 +23,7 @@ pub(crate) struct Latest {
     listed: Vec<Source>,
     steps: u64,
     staleness: Staleness,
+    revisions: Revisions,
     /// Per stream, the last value that was too new for the first listing, and has yet to be read as a message.
     /// The history cannot end before it, because no source still has the value that it replaced.
     deferred: Cut,
@@ -76,6 +78,7 @@ impl Latest {
     }
 
     pub(crate) fn note_survey(&mut self, survey: &Survey, has_started: bool) {
+        self.revisions.note_survey(survey);
         match self.mode {
             Mode::Off => {}
             _ if has_started => self.staleness.note_survey(survey),
@@ -176,6 +179,10 @@ impl Latest {
             ends.any(|end| end.truncated)
         };
         is_truncated && self.is_new()
+    }
+
+    pub(crate) const fn revisions(&mut self) -> &mut Revisions {
+        &mut self.revisions
     }
 
     pub(crate) const fn is_wanted(&self) -> bool {

@@ -69,6 +69,7 @@ mod latest;
 mod listing;
 mod outputs;
 mod read;
+mod revisions;
 mod surveying;
 mod turn;
 

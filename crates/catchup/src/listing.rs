@@ -13,6 +13,7 @@ use peerchannel_wire::{
 use crate::context::{Context, Stage};
 use crate::env::{Checked, Failure, Source};
 use crate::io::{Baseline, Input, Item, Output, Wait};
+use crate::revisions::Coverage;
 use crate::turn::Turn;
 
 /// Number of failures without progress after which a source is no longer asked.
@@ -22,9 +23,9 @@ const FAILURES_MAX: u32 = 2;
 pub(crate) enum Purpose {
     /// The values that precede the subscription's first cursor.
     First,
-    /// All values again. The subscription discards those that it already has.
+    /// The values that may have changed since an earlier listing. The subscription discards those that it already has.
     Refresh,
-    /// Like `Refresh`, but only the values from a time on, in ms since 1970.
+    /// Like `Refresh`, but the values from a time on, in ms since 1970.
     Since(u64),
 }
 
@@ -35,6 +36,8 @@ pub(crate) struct Listing {
     query: ReplayQuery,
     sources: Vec<Source>,
     has_archive: bool,
+    /// `None` if the listing does not deliver all values that the subscription lacks.
+    coverage: Option<Coverage>,
     /// For each source, how often it failed in a turn that made no progress.
     failures: BTreeMap<Source, u32>,
     /// The most recent value. It is held back so that the last one can be sent together with the first cursor.
@@ -73,6 +76,12 @@ impl Listing {
         if let Purpose::Since(since_ms) = purpose {
             query.window = Window::Since(since_ms);
         }
+        let is_complete = match purpose {
+            Purpose::First => cx.latest.is_new(),
+            Purpose::Refresh => true,
+            Purpose::Since(_) => false,
+        };
+        let coverage = is_complete.then(|| cx.latest.revisions().begin(cx.env.read_rights()));
         cx.outputs.wait_for(Wait::Room);
         Box::new(Self {
             state: State::AwaitingRoom,
@@ -80,6 +89,7 @@ impl Listing {
             query,
             has_archive: sources.iter().any(|source| source.tier == Tier::Archive),
             sources,
+            coverage,
             failures: BTreeMap::new(),
             last: None,
             merge: Merge::default(),
@@ -128,7 +138,10 @@ impl Listing {
         self.merge = Merge::default();
         for (session, source) in self.sources.iter().enumerate() {
             self.merge.open.insert(session, None);
-            cx.outputs.ask(session, *source, ReplayRequest::Values(source.tier, self.query.clone()));
+            let changed_after =
+                if self.coverage.is_some() { cx.latest.revisions().listed(*source) } else { 0 };
+            let query = ReplayQuery { changed_after, ..self.query.clone() };
+            cx.outputs.ask(session, *source, ReplayRequest::Values(source.tier, query));
         }
     }
 
@@ -192,6 +205,12 @@ impl Listing {
                 cx.latest.defer(&logged, sequence);
             }
         }
+        // A publisher's certificate may be accepted later.
+        if (comes_later == Some(true) || checked.uncertified)
+            && let Some(coverage) = &mut self.coverage
+        {
+            coverage.leave(&logged.stream, sequence);
+        }
         let baseline = cx.latest.baseline(cx.env, cx.options.node, &logged, comes_later);
         if baseline == Some(Baseline::Unread) && cx.latest.may_be_outdated(cx.env, &self.sources, &logged) {
             cx.outputs.report(IncompleteReason::HistoryUnanswered);
@@ -238,6 +257,9 @@ impl Listing {
         ends.retain(|end| end.archived);
         if cx.latest.is_new() && !ends.is_empty() && ends.iter().all(|end| end.truncated) {
             cx.outputs.report(IncompleteReason::HistoryTruncated);
+        }
+        if let Some(coverage) = self.coverage.take() {
+            cx.latest.revisions().end(coverage, &self.sources);
         }
         cx.latest.note_listed(std::mem::take(&mut self.sources), cx.outputs.steps());
         if self.purpose != Purpose::First {

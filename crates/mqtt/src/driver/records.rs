@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerchannel::channel::Channels;
 use peerchannel::error::{HistoryError, Left};
 use peerchannel::membership::MemberStatus;
 use peerchannel::{History, Incoming, Mesh, Message, Subscription};
@@ -48,6 +49,7 @@ impl Relisting {
 pub(super) struct Records {
     subscription: Subscription,
     was_online: bool,
+    has_been_online: bool,
     /// Whether no listing has ended yet.
     is_loading: bool,
 }
@@ -56,7 +58,12 @@ impl Records {
     pub(super) async fn open(mesh: &Mesh) -> Result<Self, HistoryError> {
         let subscription = mesh.subscribe_matching(ALL_RECORDS).map_err(|_| Left)?.lossless();
         let was_online = mesh.is_online();
-        Ok(Self { was_online, subscription: subscription.history(History::Latest).await?, is_loading: true })
+        Ok(Self {
+            was_online,
+            has_been_online: was_online,
+            subscription: subscription.history(History::Latest).await?,
+            is_loading: true,
+        })
     }
 
     /// Reads the existing records. Cancel safe.
@@ -110,7 +117,11 @@ impl Records {
     async fn review(&mut self, shared: &Shared, relisting: &mut Relisting) -> Result<(), HistoryError> {
         let mesh = shared.mesh();
         if !std::mem::replace(&mut self.was_online, mesh.is_online()) && self.was_online {
-            shared.relist.send_replace(());
+            // After an outage, a store copies what it has missed, and the subscriptions follow it.
+            if !(self.has_been_online && stores_all_topics(mesh)) {
+                shared.relist.send_replace(());
+            }
+            self.has_been_online = true;
             shared.with(|engine| engine.announce());
         }
         if relisting.is_due() {
@@ -138,6 +149,13 @@ impl Records {
         }
         Ok(())
     }
+}
+
+fn stores_all_topics(mesh: &Mesh) -> bool {
+    let (Some(store), Ok(all)) = (mesh.store_status(), "#".parse().map(Channels::Matching)) else {
+        return false;
+    };
+    store.health.rules.iter().any(|rule| rule.channels.covers(&all))
 }
 
 /// Returns whether a listener asks others to publish a will that it may not publish itself.

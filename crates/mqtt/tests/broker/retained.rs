@@ -5,10 +5,10 @@ use std::time::Duration;
 use mqtt_proto::QoS::{Level0, Level1};
 use mqtt_proto::v5::Publish;
 use peerchannel_simnet::Conditions;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::client::{Client, clean};
-use crate::site::{Listener, Site, wait};
+use crate::site::{Listener, ROUND_TRIP, Site, wait};
 
 const TOPICS: usize = 600;
 
@@ -86,6 +86,52 @@ async fn listener_that_joins_gets_the_retained_messages_that_a_lone_one_has_only
         let mut panel = Client::subscriber(&second, clean("panel"), "site/#", Level0).await;
         assert_eq!(panel.rest().await.len(), TOPICS);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn retained_messages_in_many_topics_are_confirmed_together() {
+    let mut site = Site::new();
+    let (first, _second) = (site.stored().await, site.stored().await);
+    let mut gateway = Client::connect(&first, clean("gateway")).await;
+    let began = Instant::now();
+    retain_many(&mut gateway, TOPICS, "value").await;
+    let round_trips = began.elapsed().div_duration_f64(ROUND_TRIP);
+    assert!(round_trips < TOPICS as f64 / 10.0, "{round_trips}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn successive_retained_messages_are_confirmed_in_a_round_trip_each() {
+    let mut site = Site::new();
+    let (first, _second) = (site.stored().await, site.stored().await);
+    let mut sensor = Client::connect(&first, clean("sensor")).await;
+    let began = Instant::now();
+    for _ in 0..50 {
+        sensor.retain("site/sensor", "value").await;
+    }
+    let round_trips = began.elapsed().div_duration_f64(ROUND_TRIP);
+    assert!(round_trips < 1.5 * 50.0, "{round_trips}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn outage_does_not_make_a_listener_fetch_the_unchanged_values_again() {
+    let mut site = Site::new();
+    let (first, second) = (site.stored().await, site.stored().await);
+    let mut gateway = Client::connect(&first, clean("gateway")).await;
+    let payload = "x".repeat(4000);
+    retain_many(&mut gateway, TOPICS, &payload).await;
+    let mut received = Vec::new();
+    for round in 0..3 {
+        wait(150).await;
+        received.push(site.network.received_bytes(second.mesh.local_address()));
+        site.isolate(&first);
+        wait(30).await;
+        gateway.retain("site/0", &round.to_string()).await;
+        site.heal();
+    }
+    let bytes = received[2] - received[1];
+    assert!(bytes < (TOPICS * payload.len() / 4) as u64, "{bytes} bytes");
+    wait(60).await;
+    assert_eq!(Client::subscriber(&second, clean("panel"), "site/0", Level0).await.rest().await, ["2"]);
 }
 
 mod full {

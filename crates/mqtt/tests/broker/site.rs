@@ -10,6 +10,8 @@ use peerchannel_mqtt::{Broker, BrokerOptions, MosquittoConf};
 use peerchannel_simnet::{Conditions, Network};
 use tokio::time::{Instant, sleep};
 
+pub(crate) const ROUND_TRIP: Duration = Duration::from_millis(10);
+
 pub(crate) struct Site {
     pub(crate) network: Network,
     /// The limits of all topics in the stores of new listeners.
@@ -60,9 +62,13 @@ impl Site {
     }
 
     pub(crate) fn with_conditions(conditions: Conditions) -> Self {
+        Self::with_round_trip(conditions, ROUND_TRIP)
+    }
+
+    pub(crate) fn with_round_trip(conditions: Conditions, round_trip: Duration) -> Self {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
-        let network = Network::new(1, conditions, |_, _| Duration::from_millis(5));
+        let network = Network::new(1, conditions, move |_, _| round_trip / 2);
         Self {
             network,
             limits: None,

@@ -165,9 +165,21 @@ impl Fetch<'_> {
             self.messages(&query, ReplayRequest::List(self.source.tier, query.clone()), |_| false).await?;
             // Values outlive their batches, so copy them too, unless a publisher is only waiting for
             // receipts.
-            if query.publisher.is_none() { self.values(query).await } else { Ok(()) }
+            if query.publisher.is_some() || self.is_archive_of(&query.channels) {
+                return Ok(());
+            }
+            self.values(query).await
         })
         .await
+    }
+
+    /// Returns whether the source's member is another archive of all `channels`. Its store then supplies only the values
+    /// that have changed, whereas its memory would send them all.
+    fn is_archive_of(&self, channels: &Channels) -> bool {
+        let archives = self.host.members().archives();
+        let archive = archives.live(channels).find(|archive| Some(archive.node()) == self.source.member);
+        let declared = archive.and_then(Archive::declared_channels).unwrap_or_default();
+        declared.iter().any(|kept| kept.covers(channels))
     }
 
     /// Copies the messages and key values that another archive has stored since this node last copied from
