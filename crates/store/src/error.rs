@@ -110,7 +110,7 @@ impl Fault {
     }
 
     pub(crate) fn at(self, path: &Path) -> StoreError {
-        use io::ErrorKind::{InvalidData, UnexpectedEof};
+        use io::ErrorKind::{InvalidData, PermissionDenied, UnexpectedEof};
         let path = path.to_owned();
         match self {
             Self::InUse => StoreError::InUse { path },
@@ -121,6 +121,11 @@ impl Fault {
             Self::Corrupt(detail) | Self::Index(detail) => StoreError::Corrupt { path, detail },
             Self::Io(error) => match error.kind() {
                 InvalidData | UnexpectedEof => StoreError::Corrupt { path, detail: error.to_string() },
+                PermissionDenied => {
+                    let detail =
+                        format!("{error}: this user must be able to write the folder and all files in it");
+                    StoreError::Io { path, detail }
+                }
                 _ => StoreError::Io { path, detail: error.to_string() },
             },
         }
