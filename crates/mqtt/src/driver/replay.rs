@@ -74,7 +74,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
 
 /// Tells the engine the ids of all messages since a checkpoint. While a source is silent, it waits for more.
 async fn find_ids(shared: &Shared, search: &Search) -> Option<()> {
-    let is_hasty = shared.mesh().store_status().is_some();
+    let is_hasty = has_current_store(shared.mesh());
     let mut history = open(shared.mesh(), search.from.record(), is_hasty, |_| true).await?;
     let mut is_unanswered = false;
     loop {
@@ -90,6 +90,11 @@ async fn find_ids(shared: &Shared, search: &Search) -> Option<()> {
     }
 }
 
+/// Returns whether this listener's store can stand in for other members. After its start, it lacks what it has missed.
+fn has_current_store(mesh: &Mesh) -> bool {
+    mesh.store_status().is_some_and(|store| store.is_caught_up)
+}
+
 fn note_id(shared: &Shared, message: &peerchannel::Message) {
     if let Some(id) = message.id() {
         shared.with(|engine| engine.on_message_id(id));
@@ -99,7 +104,7 @@ fn note_id(shared: &Shared, message: &peerchannel::Message) {
 /// Returns `None` if the replay is incomplete.
 async fn read(shared: &Arc<Shared>, replay: &Replay) -> Option<()> {
     let listener_since_ms = shared.start_time.since_ms();
-    let is_hasty = replay.is_first && shared.mesh().store_status().is_some();
+    let is_hasty = replay.is_first && has_current_store(shared.mesh());
     // The engine is asked each time, because a session can subscribe during the replay.
     let listener = Arc::downgrade(shared);
     let id = replay.id;
@@ -156,6 +161,7 @@ async fn read(shared: &Arc<Shared>, replay: &Replay) -> Option<()> {
 /// Supplies sessions that must keep their checkpoint with new messages. Unlike the listener's subscription, this one
 /// holds back the streams whose earlier messages are missing.
 async fn pass_on(shared: &Shared, replay: &Replay, mut history: Subscription) -> Option<()> {
+    shared.with(|engine| engine.stall_replay(replay));
     loop {
         let first = history.next().await?;
         let items = std::iter::once(first).chain(std::iter::from_fn(|| history.try_next()).take(BATCH_MAX));

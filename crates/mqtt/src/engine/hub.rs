@@ -130,6 +130,9 @@ impl Hub {
     /// Returns whether the subscription existed.
     pub(super) fn unsubscribe(&mut self, cx: &mut Context, id: SessionId, filter: &TopicFilter) -> bool {
         let existed = self.sessions[id].subscriptions.remove(filter);
+        if let Some(progress) = self.sessions[id].outbound.progress_mut() {
+            progress.due_retained().remove(filter);
+        }
         if existed {
             self.unindex(cx, id, filter);
         }

@@ -33,6 +33,7 @@ mod router;
 mod session;
 mod shares;
 
+mod due_retained;
 mod flights;
 mod outbound;
 mod progress;
@@ -372,7 +373,13 @@ impl<U: Uplink> Engine<U> {
         };
         let mut peer = connection.peer;
         peer.awaits_suback = connection.owes_suback();
-        let session = &mut self.sessions.hub_mut()[session];
+        let hub = self.sessions.hub_mut();
+        // One filter at a time, so that others get the engine's lock.
+        if let Some(filter) = hub[session].outbound.progress_mut().and_then(|it| it.pop_due_retained()) {
+            self.publisher.send_retained(&mut self.cx, hub, session, &filter);
+            self.cx.emit(Effect::Wake(id));
+        }
+        let session = &mut hub[session];
         let (client, key) = ((&*session.client_id, peer), session.record_key());
         if let Some(ticket) = session.outbound.transmit(&mut self.cx, client, key, out) {
             self.connections.await_ticket(&self.cx, id, ticket);
@@ -543,6 +550,11 @@ impl<U: Uplink> Engine<U> {
     pub(crate) fn on_replayed(&mut self, replay: &Replay, message: Message) {
         let origin = Origin::Replay(replay.id, replay.from.record().wall_ms);
         self.sessions.hub_mut().route(&mut self.cx, &Arc::new(message), origin);
+    }
+
+    /// Notes that a replay has yielded all that it can, but remains incomplete.
+    pub(crate) fn stall_replay(&mut self, replay: &Replay) {
+        self.sessions.stall_replay(&mut self.cx, replay);
     }
 
     pub(crate) fn end_replay(&mut self, replay: &Replay, is_complete: bool) {

@@ -258,6 +258,10 @@ impl Outbound {
         self.progress.as_deref()
     }
 
+    pub(super) fn progress_mut(&mut self) -> Option<&mut SessionPosition> {
+        self.progress.as_deref_mut()
+    }
+
     pub(super) const fn queue(&self) -> &Queue {
         &self.queue
     }

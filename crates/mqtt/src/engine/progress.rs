@@ -7,9 +7,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use mqtt_proto::TopicFilter;
+
 use super::checkpoints::{Checkpoint, Checkpoints, Slot};
 use super::context::Context;
 use super::copies::Copies;
+use super::due_retained::DueRetained;
 use super::queue::{Entry, Queue};
 use crate::message::Position;
 use crate::record::ProgressRecord;
@@ -66,6 +69,7 @@ pub(super) struct SessionPosition {
     marks: BTreeMap<u64, Mark>,
     copies: Copies,
     backlog: Backlog,
+    due_retained: DueRetained,
     /// Whether a mark has advanced since the last checkpoint.
     has_advanced: bool,
     /// Whether the session was adopted, and no replay has begun since.
@@ -79,6 +83,7 @@ impl SessionPosition {
             marks: BTreeMap::new(),
             copies: Copies::default(),
             backlog: Backlog::Live,
+            due_retained: DueRetained::default(),
             has_advanced: false,
             is_new: false,
         }
@@ -97,6 +102,7 @@ impl SessionPosition {
             pin: Some(pin),
             marks,
             copies,
+            due_retained: DueRetained::default(),
             has_advanced: false,
             is_new: true,
         }
@@ -194,6 +200,7 @@ impl SessionPosition {
         else {
             return;
         };
+        self.due_retained.set_replay_stalled(false);
         while let Some(entry) = held.pop(now_ms) {
             if self.admit(&entry, queue.has_room(&entry, limit), now_ms) {
                 queue.push(entry, now_ms);
@@ -234,6 +241,15 @@ impl SessionPosition {
             Backlog::Live => None,
             Backlog::Behind(since) | Backlog::Replaying { since, .. } => Some(since),
         }
+    }
+
+    pub(super) const fn due_retained(&mut self) -> &mut DueRetained {
+        &mut self.due_retained
+    }
+
+    /// Takes a filter whose retained messages have waited for a replay.
+    pub(super) fn pop_due_retained(&mut self) -> Option<TopicFilter> {
+        self.due_retained.pop(self.is_live())
     }
 
     pub(super) const fn is_new(&self) -> bool {

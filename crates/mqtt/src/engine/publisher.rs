@@ -12,7 +12,7 @@ use mqtt_proto::v5::{PubackReasonCode, Publish};
 use mqtt_proto::{Pid, QoS, QosPid, TopicFilter};
 
 use super::context::{Context, Incident, Ticket};
-use super::hub::SessionId;
+use super::hub::{Hub, SessionId};
 use super::retained::Retained;
 use super::sessions::{DueWill, Sessions};
 use crate::auth::RetainSource;
@@ -332,13 +332,23 @@ impl<U: Uplink> Publisher<U> {
         self.uplink.may_subscribe(filter)
     }
 
-    /// Returns the retained messages that match a filter, and that this listener may still read.
-    pub(super) fn readable_retained<'a>(&'a self, filter: &'a str) -> impl Iterator<Item = &'a Arc<Message>> {
-        self.retained.matching(filter).filter(|message| self.uplink.may_read(&message.topic))
-    }
-
-    pub(super) const fn checks_sources(&self) -> bool {
-        self.rules.checks_sources
+    /// Queues the retained messages for a subscription. Returns how many it has compared with the filter.
+    pub(super) fn send_retained(
+        &self,
+        cx: &mut Context,
+        hub: &mut Hub,
+        id: SessionId,
+        filter: &TopicFilter,
+    ) -> usize {
+        let Some(options) = hub[id].subscriptions.get(filter).copied() else { return 0 };
+        for message in self.retained.matching(filter) {
+            if self.uplink.may_read(&message.topic)
+                && (!self.rules.checks_sources || hub.allows_source(message))
+            {
+                hub.send_retained(cx, id, message, options);
+            }
+        }
+        self.retained.candidates(filter).count()
     }
 
     pub(super) fn has_wills(&self) -> bool {

@@ -251,12 +251,10 @@ impl<U: Uplink> Request<'_, U> {
             RetainHandling::DoNotSend => false,
         };
         if wants_retained && !filter.is_shared() {
-            self.connection.scanned += self.publisher.retained().candidates(filter).count();
             let hub = self.sessions.hub_mut();
-            for message in self.publisher.readable_retained(filter) {
-                if !self.publisher.checks_sources() || hub.allows_source(message) {
-                    hub.send_retained(self.cx, self.id, message, options);
-                }
+            match hub[self.id].outbound.progress_mut() {
+                Some(progress) if !progress.is_live() => progress.due_retained().insert(filter.clone()),
+                _ => self.connection.scanned += self.publisher.send_retained(self.cx, hub, self.id, filter),
             }
         }
         [SubscribeReasonCode::GrantedQoS0, SubscribeReasonCode::GrantedQoS1, SubscribeReasonCode::GrantedQoS2]

@@ -573,6 +573,19 @@ impl Sessions {
         self.members_of(replay).map(|id| self.hub[id].outbound.queue().is_short()).max()
     }
 
+    /// Lets the retained messages of a replay's sessions go ahead of what it still lacks.
+    pub(super) fn stall_replay(&mut self, cx: &mut Context, replay: &Replay) {
+        for id in self.members_of(replay).collect::<Vec<_>>() {
+            let session = &mut self.hub[id];
+            if let Some(progress) = session.outbound.progress_mut() {
+                progress.due_retained().set_replay_stalled(true);
+            }
+            if let Some(connection) = session.connection() {
+                cx.emit(Effect::Wake(connection));
+            }
+        }
+    }
+
     /// Ends a replay. Unless it is complete, its sessions need another one.
     pub(super) fn end_replay(&mut self, cx: &mut Context, replay: &Replay, is_complete: bool) {
         self.end_survey(cx, replay);

@@ -106,7 +106,7 @@ mod tests {
         let mut window = Window::default();
         window.push(message(1, (7, 70), Some(20)), Duration::ZERO);
         window.push(message(2, (7, 71), Some(10)), HOLD_MAX / 2);
-        assert_eq!(due(&mut window, HOLD_MAX / 2), []);
+        assert!(window.pop(HOLD_MAX / 2).is_none());
         assert_eq!(due(&mut window, HOLD_MAX), [2]);
         let mut large = message(3, (7, 71), Some(30));
         large.payload = vec![0; BYTES_MAX - large.size()].into();

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use mqtt_proto::QoS::{self, Level0, Level1, Level2};
-use mqtt_proto::v5::{Connect, LastWill, Publish, UserProperty};
+use mqtt_proto::v5::{Connect, LastWill, Publish, SubscriptionOptions, UserProperty};
+use peerchannel_mqtt::{Broker, BrokerOptions};
 use peerchannel_simnet::Conditions;
 use tokio::time::{Instant, sleep};
 
@@ -212,4 +213,49 @@ async fn qos2_messages_that_are_sent_again_keep_their_order() {
     }
     site.heal();
     assert_eq!(host.texts(20).await, numbers(0..20));
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_topics_do_not_overtake_the_queue_at_a_listener_that_was_down() {
+    let mut site = Site::with_round_trip(Conditions::default(), Duration::from_millis(60));
+    let (first, second) = cluster(&mut site).await;
+    Client::subscriber(&second, persistent("absent"), "plant/#", Level1).await.disconnect().await;
+    let mut node = Client::connect(&first, clean("node")).await;
+    let publish = async {
+        for number in 0..500 {
+            let topic = if number % 10 == 0 { number } else { number % 7 };
+            node.publish(&format!("plant/{topic}"), number.to_string(), Level1).await;
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let read = async {
+        wait(3).await;
+        let disk = site.kill(second);
+        wait(30).await;
+        let mesh = site.join_with(disk).await;
+        let second = Broker::start(&mesh, BrokerOptions::default()).await.unwrap();
+        Client::resume(&second, "absent").await.texts(500).await
+    };
+    assert_eq!(tokio::join!(publish, read).1, numbers(0..500));
+}
+
+#[tokio::test(start_paused = true)]
+async fn retained_messages_follow_the_queue_that_a_replay_restores() {
+    for has_archive_failed in [false, true] {
+        let mut site = Site::new();
+        let (first, second) = cluster(&mut site).await;
+        Client::subscriber(&first, persistent("panel"), "plant/#", Level1).await.disconnect().await;
+        let mut node = Client::connect(&first, clean("node")).await;
+        for number in 0..10 {
+            node.retain(&format!("plant/{}", number % 2), &number.to_string()).await;
+        }
+        wait(1).await;
+        if has_archive_failed {
+            site.isolate(&first);
+        }
+        let mut panel = Client::resume(&second, "panel").await;
+        panel.subscribe("plant/0", SubscriptionOptions::new(Level1)).await;
+        panel.subscribe("plant/1", SubscriptionOptions::new(Level1)).await;
+        assert_eq!(panel.rest().await, [numbers(0..10), numbers(8..10)].concat());
+    }
 }
