@@ -117,8 +117,8 @@ impl Records {
     async fn review(&mut self, shared: &Shared, relisting: &mut Relisting) -> Result<(), HistoryError> {
         let mesh = shared.mesh();
         if !std::mem::replace(&mut self.was_online, mesh.is_online()) && self.was_online {
-            // After an outage, a store copies what it has missed, and the subscriptions follow it.
-            if !(self.has_been_online && stores_all_topics(mesh)) {
+            // After an outage, the subscriptions list the changes in archives themselves.
+            if !(self.has_been_online && stores_all_topics(mesh) && has_only_archives(mesh).await?) {
                 shared.relist.send_replace(());
             }
             self.has_been_online = true;
@@ -156,6 +156,10 @@ fn stores_all_topics(mesh: &Mesh) -> bool {
         return false;
     };
     store.health.rules.iter().any(|rule| rule.channels.covers(&all))
+}
+
+async fn has_only_archives(mesh: &Mesh) -> Result<bool, Left> {
+    Ok(mesh.members().await?.iter().all(|member| member.archive || member.status == MemberStatus::Left))
 }
 
 /// Returns whether a listener asks others to publish a will that it may not publish itself.

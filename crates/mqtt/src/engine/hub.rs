@@ -130,9 +130,6 @@ impl Hub {
     /// Returns whether the subscription existed.
     pub(super) fn unsubscribe(&mut self, cx: &mut Context, id: SessionId, filter: &TopicFilter) -> bool {
         let existed = self.sessions[id].subscriptions.remove(filter);
-        if let Some(progress) = self.sessions[id].outbound.progress_mut() {
-            progress.due_retained().remove(filter);
-        }
         if existed {
             self.unindex(cx, id, filter);
         }
@@ -254,16 +251,20 @@ impl Hub {
         }
     }
 
-    /// Queues a retained message for a new subscription.
+    /// Queues a retained message, which has a date in ms since 1970, for a new subscription.
     pub(super) fn send_retained(
         &mut self,
         cx: &mut Context,
         id: SessionId,
-        message: &Arc<Message>,
+        (message, date_ms): (&Arc<Message>, u64),
         options: Options,
     ) {
-        if self.allows(id, Access::Read, &message.topic) {
-            self.enqueue(cx, id, single_entry(message, Source::Retained, options), true);
+        if !self.allows(id, Access::Read, &message.topic) {
+            return;
+        }
+        let entry = single_entry(message, Source::Retained, options);
+        if let Some(entry) = self.sessions[id].outbound.screen_retained(entry, date_ms) {
+            self.enqueue(cx, id, entry, true);
         }
     }
 

@@ -346,7 +346,7 @@ impl<U: Uplink> Engine<U> {
         let text = format_args!("client {:?} connected from {address}", connect.client_id);
         self.cx.log.note_connection(self.cx.now.wall_ms, text);
         let policy = self.connections.get(id).policy;
-        let left_ms = self.sessions.left_ms(key).unwrap_or(0);
+        let left_ms = self.sessions.left_ms(key, self.cx.now).unwrap_or(0);
         let (session, is_present) = self.sessions.connect(&mut self.cx, id, *connect, (policy, login));
         let state = &mut self.sessions.hub_mut()[session];
         state.outbound.on_connected(limits.queue, left_ms, self.cx.now.wall_ms);
@@ -373,13 +373,7 @@ impl<U: Uplink> Engine<U> {
         };
         let mut peer = connection.peer;
         peer.awaits_suback = connection.owes_suback();
-        let hub = self.sessions.hub_mut();
-        // One filter at a time, so that others get the engine's lock.
-        if let Some(filter) = hub[session].outbound.progress_mut().and_then(|it| it.pop_due_retained()) {
-            self.publisher.send_retained(&mut self.cx, hub, session, &filter);
-            self.cx.emit(Effect::Wake(id));
-        }
-        let session = &mut hub[session];
+        let session = &mut self.sessions.hub_mut()[session];
         let (client, key) = ((&*session.client_id, peer), session.record_key());
         if let Some(ticket) = session.outbound.transmit(&mut self.cx, client, key, out) {
             self.connections.await_ticket(&self.cx, id, ticket);

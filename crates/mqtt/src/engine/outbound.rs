@@ -5,6 +5,7 @@ use mqtt_proto::{Pid, QoS};
 use super::checkpoints::{Checkpoints, Slot};
 use super::connection::Peer;
 use super::context::{Context, Effect, Incident, Ticket};
+use super::due_retained::DueRetained;
 use super::flights::{self, Flights, job_of};
 use super::progress::{ReplayId, SessionPosition};
 use super::queue::{Entry, Queue, Source};
@@ -35,6 +36,8 @@ pub(super) struct Outbound {
     flights: Flights,
     /// `None` unless the session is persistent.
     progress: Option<Box<SessionPosition>>,
+    /// `None` unless a subscription was made during a replay that has not yet ended or stalled.
+    due_retained: Option<Box<DueRetained>>,
     /// `None` unless a `mosquitto.conf` has set limits.
     quota: Option<Box<QueueQuota>>,
 }
@@ -79,8 +82,34 @@ impl Outbound {
             }
             quota.note_queued(&entry);
         }
+        let offer = if self.queue.len() == 0 { Offer::First } else { Offer::Queued };
+        if let Some(due) = &mut self.due_retained {
+            for retained in due.take_before(&entry.message) {
+                self.queue.push(retained, now_ms);
+            }
+        }
         self.queue.push(entry, now_ms);
-        if self.queue.len() == 1 { Offer::First } else { Offer::Queued }
+        offer
+    }
+
+    /// Takes a retained message with its date, and returns it if it may be offered now.
+    pub(super) fn screen_retained(&mut self, entry: Entry, date_ms: u64) -> Option<Entry> {
+        if !self.progress.as_ref().is_some_and(|progress| progress.awaits_replay()) {
+            return Some(entry);
+        }
+        let due = self.due_retained.get_or_insert_default();
+        if !due.has_room() {
+            return Some(entry);
+        }
+        due.insert(entry, date_ms);
+        None
+    }
+
+    fn release_retained(&mut self, now_ms: u64) {
+        let Some(mut due) = self.due_retained.take() else { return };
+        for entry in due.take(|_| true) {
+            self.queue.push(entry, now_ms);
+        }
     }
 
     /// Appends packets to `out`. Returns the ticket that the next one waits for, if any.
@@ -165,7 +194,10 @@ impl Outbound {
     /// Removes and returns the messages that `is_removed` selects.
     pub(super) fn remove(&mut self, is_removed: impl Fn(&Entry) -> bool) -> Vec<Entry> {
         let mut removed = self.flights.remove(&is_removed);
-        removed.extend(self.queue.remove(is_removed));
+        removed.extend(self.queue.remove(&is_removed));
+        if let Some(due) = &mut self.due_retained {
+            removed.extend(due.take(is_removed));
+        }
         self.retire();
         removed
     }
@@ -210,7 +242,15 @@ impl Outbound {
         }
     }
 
+    pub(super) fn stall_replay(&mut self, now_ms: u64) {
+        self.release_retained(now_ms);
+        if let Some(progress) = &mut self.progress {
+            progress.stall_replay();
+        }
+    }
+
     pub(super) fn finish_replay(&mut self, limit: usize, now_ms: u64) {
+        self.release_retained(now_ms);
         if let Some(progress) = &mut self.progress {
             progress.finish_replay(&mut self.queue, limit, now_ms);
         }
@@ -226,7 +266,8 @@ impl Outbound {
     pub(super) fn compact(&mut self) -> usize {
         self.queue.shrink();
         self.flights.shrink();
-        self.queue.cost() + self.progress.as_ref().map_or(0, |progress| progress.held_cost())
+        let held = self.progress.as_ref().map_or(0, |progress| progress.held_cost());
+        self.queue.cost() + held + self.due_retained.as_ref().map_or(0, |due| due.cost())
     }
 
     /// Reports the queued messages of a session that ends because it is too slow.
@@ -256,10 +297,6 @@ impl Outbound {
 
     pub(super) fn progress(&self) -> Option<&SessionPosition> {
         self.progress.as_deref()
-    }
-
-    pub(super) fn progress_mut(&mut self) -> Option<&mut SessionPosition> {
-        self.progress.as_deref_mut()
     }
 
     pub(super) const fn queue(&self) -> &Queue {

@@ -7,12 +7,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use mqtt_proto::TopicFilter;
-
 use super::checkpoints::{Checkpoint, Checkpoints, Slot};
 use super::context::Context;
 use super::copies::Copies;
-use super::due_retained::DueRetained;
 use super::queue::{Entry, Queue};
 use crate::message::Position;
 use crate::record::ProgressRecord;
@@ -59,6 +56,7 @@ enum Backlog {
         held: Queue,
         /// The slot of the first live message that `held` had no room for.
         missed: Option<Slot>,
+        is_stalled: bool,
     },
 }
 
@@ -69,7 +67,6 @@ pub(super) struct SessionPosition {
     marks: BTreeMap<u64, Mark>,
     copies: Copies,
     backlog: Backlog,
-    due_retained: DueRetained,
     /// Whether a mark has advanced since the last checkpoint.
     has_advanced: bool,
     /// Whether the session was adopted, and no replay has begun since.
@@ -83,7 +80,6 @@ impl SessionPosition {
             marks: BTreeMap::new(),
             copies: Copies::default(),
             backlog: Backlog::Live,
-            due_retained: DueRetained::default(),
             has_advanced: false,
             is_new: false,
         }
@@ -102,7 +98,6 @@ impl SessionPosition {
             pin: Some(pin),
             marks,
             copies,
-            due_retained: DueRetained::default(),
             has_advanced: false,
             is_new: true,
         }
@@ -175,7 +170,8 @@ impl SessionPosition {
     pub(super) fn begin_replay(&mut self, id: ReplayId) {
         self.is_new = false;
         if let Backlog::Behind(since) = self.backlog {
-            self.backlog = Backlog::Replaying { id, since, held: Queue::default(), missed: None };
+            self.backlog =
+                Backlog::Replaying { id, since, held: Queue::default(), missed: None, is_stalled: false };
         }
     }
 
@@ -200,7 +196,6 @@ impl SessionPosition {
         else {
             return;
         };
-        self.due_retained.set_replay_stalled(false);
         while let Some(entry) = held.pop(now_ms) {
             if self.admit(&entry, queue.has_room(&entry, limit), now_ms) {
                 queue.push(entry, now_ms);
@@ -243,13 +238,16 @@ impl SessionPosition {
         }
     }
 
-    pub(super) const fn due_retained(&mut self) -> &mut DueRetained {
-        &mut self.due_retained
+    /// Notes that the replay has yielded all that it can for now. It may wait for an archive for minutes.
+    pub(super) const fn stall_replay(&mut self) {
+        if let Backlog::Replaying { is_stalled, .. } = &mut self.backlog {
+            *is_stalled = true;
+        }
     }
 
-    /// Takes a filter whose retained messages have waited for a replay.
-    pub(super) fn pop_due_retained(&mut self) -> Option<TopicFilter> {
-        self.due_retained.pop(self.is_live())
+    /// Returns whether a replay is about to yield earlier messages.
+    pub(super) const fn awaits_replay(&self) -> bool {
+        matches!(self.backlog, Backlog::Behind(_) | Backlog::Replaying { is_stalled: false, .. })
     }
 
     pub(super) const fn is_new(&self) -> bool {

@@ -345,7 +345,8 @@ impl<U: Uplink> Publisher<U> {
             if self.uplink.may_read(&message.topic)
                 && (!self.rules.checks_sources || hub.allows_source(message))
             {
-                hub.send_retained(cx, id, message, options);
+                let date_ms = self.retained.origin(&message.topic).map_or(0, |(_, date_ms)| date_ms);
+                hub.send_retained(cx, id, (message, date_ms.min(cx.now.wall_ms)), options);
             }
         }
         self.retained.candidates(filter).count()

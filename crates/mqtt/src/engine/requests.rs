@@ -252,10 +252,7 @@ impl<U: Uplink> Request<'_, U> {
         };
         if wants_retained && !filter.is_shared() {
             let hub = self.sessions.hub_mut();
-            match hub[self.id].outbound.progress_mut() {
-                Some(progress) if !progress.is_live() => progress.due_retained().insert(filter.clone()),
-                _ => self.connection.scanned += self.publisher.send_retained(self.cx, hub, self.id, filter),
-            }
+            self.connection.scanned += self.publisher.send_retained(self.cx, hub, self.id, filter);
         }
         [SubscribeReasonCode::GrantedQoS0, SubscribeReasonCode::GrantedQoS1, SubscribeReasonCode::GrantedQoS2]
             [options.qos as usize]

@@ -203,9 +203,10 @@ impl Sessions {
     }
 
     /// Returns the wall time at which a session's client has disconnected, here or at another listener.
-    pub(super) fn left_ms(&self, client: ClientKey) -> Option<u64> {
+    pub(super) fn left_ms(&self, client: ClientKey, now: super::Now) -> Option<u64> {
         match self.hub.find(client) {
             Some(id) => self.hub[id].disconnected().map(|time| time.wall_ms),
+            None if self.directory.is_connected(client) => Some(now.wall_ms),
             None => self.directory.left_ms(client),
         }
     }
@@ -577,9 +578,7 @@ impl Sessions {
     pub(super) fn stall_replay(&mut self, cx: &mut Context, replay: &Replay) {
         for id in self.members_of(replay).collect::<Vec<_>>() {
             let session = &mut self.hub[id];
-            if let Some(progress) = session.outbound.progress_mut() {
-                progress.due_retained().set_replay_stalled(true);
-            }
+            session.outbound.stall_replay(cx.now.ms);
             if let Some(connection) = session.connection() {
                 cx.emit(Effect::Wake(connection));
             }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use mqtt_proto::Pid;
 use mqtt_proto::QoS::{self, Level0, Level1, Level2};
-use mqtt_proto::v5::{Connect, LastWill, Publish, SubscriptionOptions, UserProperty};
+use mqtt_proto::v5::{Connect, LastWill, Publish, Subscribe, SubscriptionOptions, UserProperty};
 use peerchannel_mqtt::{Broker, BrokerOptions};
 use peerchannel_simnet::Conditions;
 use tokio::time::{Instant, sleep};
@@ -257,5 +258,24 @@ async fn retained_messages_follow_the_queue_that_a_replay_restores() {
         panel.subscribe("plant/0", SubscriptionOptions::new(Level1)).await;
         panel.subscribe("plant/1", SubscriptionOptions::new(Level1)).await;
         assert_eq!(panel.rest().await, [numbers(0..10), numbers(8..10)].concat());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn retained_message_that_waits_for_a_replay_precedes_newer_messages() {
+    for qos in [Level0, Level1] {
+        let mut site = Site::new();
+        let (first, second) = cluster(&mut site).await;
+        let mut node = Client::connect(&second, clean("node")).await;
+        node.retain("plant/0", "retained").await;
+        Client::subscriber(&first, persistent("panel"), "other", Level1).await.disconnect().await;
+        wait(5).await;
+        let mut panel = Client::open(&second);
+        panel.send(persistent("panel")).await;
+        let filters = vec![("plant/0".try_into().unwrap(), SubscriptionOptions::new(Level1))];
+        panel.send(Subscribe::new(Pid::default(), filters)).await;
+        sleep(Duration::from_millis(1)).await;
+        node.publish("plant/0", "newer", qos).await;
+        assert_eq!(panel.rest().await, ["retained", "newer"]);
     }
 }

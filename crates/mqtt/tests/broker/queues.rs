@@ -78,6 +78,16 @@ async fn backlog_of_a_connected_client_survives_its_reconnect() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn backlog_of_a_connected_client_follows_it_to_another_listener() {
+    let (mut site, options) = (Site::new(), configured("max_queued_messages 5"));
+    let first = site.listener_with(None, options.clone()).await;
+    let second = site.listener_with(None, options).await;
+    let _half_open = Client::subscriber(&first, persistent("reader"), "t/#", Level1).await;
+    publish(&first, 0..20, Level1).await;
+    assert_eq!(Client::resume(&second, "reader").await.rest().await, numbers(0..20));
+}
+
+#[tokio::test(start_paused = true)]
 async fn limit_holds_across_a_restart() {
     let (mut site, options) = (Site::new(), configured("max_queued_messages 5"));
     let listener = site.listener_with(Some(SimulatedDisk::default()), options.clone()).await;
