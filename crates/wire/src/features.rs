@@ -91,7 +91,7 @@ impl Features {
     pub const CLIENTS: Self = Self(1 << 16);
 
     /// Many streams: by default, the node follows 262,144 channels of one publisher instead of 32,768 (docs/protocol.md
-    /// section 7).
+    /// section 7). It also answers lookups (section 9.1).
     pub const MANY_STREAMS: Self = Self(1 << 17);
 
     /// Every feature that this release offers.

@@ -153,6 +153,10 @@ impl<'a> Members<'a> {
         self.read(|core, _| core.has_legacy_neighbor())
     }
 
+    pub(crate) fn do_neighbors_offer(&self, features: peerchannel_wire::Features) -> bool {
+        self.read(|core, _| core.do_neighbors_offer(features))
+    }
+
     /// Returns whether this node tracks all members, rather than a sample.
     pub(crate) fn are_complete(&self) -> bool {
         self.read(|core, _| core.members_complete())

@@ -4,11 +4,12 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use peerchannel_catchup::Source;
 use peerchannel_runtime::time::Instant;
 use peerchannel_store::ValueKey;
 use peerchannel_wire::limits::LOOKUP_KEYS_MAX;
-use peerchannel_wire::{Channels, Lookup, ReplayQuery, ReplayRequest};
+use peerchannel_wire::{Channels, Lookup, ReplayQuery, ReplayReply, ReplayRequest};
 
 use super::session::SessionError;
 use super::source::Reading;
@@ -26,6 +27,7 @@ pub(crate) struct Lookups(Mutex<Vec<Idle>>);
 struct Idle {
     source: Source,
     reading: Reading,
+    stop: Stop,
     until: Instant,
 }
 
@@ -67,8 +69,8 @@ impl Lookups {
         let query = ReplayQuery::new(Channels::All);
         let stop =
             read_values(host, (source, &mut reading), query, last, select, Verifier::default()).await?;
-        if stop == Stop::AtEnd && source.member.is_some() {
-            self.lock().push(Idle { source, reading, until: Instant::now() + IDLE_MAX });
+        if source.member.is_some() {
+            self.lock().push(Idle { source, reading, stop, until: Instant::now() + IDLE_MAX });
         }
         Ok(())
     }
@@ -76,7 +78,11 @@ impl Lookups {
     fn take(&self, source: Source) -> Option<Reading> {
         let mut idle = self.lock();
         let index = idle.iter().rposition(|idle| idle.source == source)?;
-        Some(idle.remove(index).reading)
+        let Idle { mut reading, stop, .. } = idle.remove(index);
+        // The end of a lookup comes with its last value, but an earlier release searches on.
+        let has_ended =
+            stop == Stop::AtEnd || matches!(reading.next().now_or_never(), Some(Ok(ReplayReply::End(_))));
+        has_ended.then_some(reading)
     }
 
     /// Closes the sessions that have been unused for long enough. Returns when to call this again, apart from after each

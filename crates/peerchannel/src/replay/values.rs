@@ -23,7 +23,7 @@ pub(crate) struct Value {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stop {
     AtEnd,
-    PastLastKey,
+    AtLastKey,
 }
 
 /// Fetches one source's values in key order, and passes those that `select` accepts to the core.
@@ -60,9 +60,6 @@ pub(super) async fn read_values(
         };
         let in_order = logged.value_key().filter(|(key, _)| Some(key) > query.after.as_ref());
         let (key, sequence) = in_order.ok_or(SessionError::Violation("a value out of order"))?;
-        if last.is_some_and(|last| key > *last) {
-            return Ok(Stop::PastLastKey);
-        }
         let value =
             Value { key, sequence, stamp: ValueStamp::new(&logged.stream, &logged.batch, sequence), logged };
         if select(&value) {
@@ -70,6 +67,9 @@ pub(super) async fn read_values(
             if !checked.may_be_forged {
                 keep(host, &value.logged, &checked);
             }
+        }
+        if last.is_some_and(|last| value.key >= *last) {
+            return Ok(Stop::AtLastKey);
         }
         query.after = Some(value.key);
     }

@@ -9,12 +9,12 @@ use peerchannel_catchup::Source;
 use peerchannel_mesh::Unsent;
 use peerchannel_runtime::time::{Instant, sleep, sleep_until, timeout};
 use peerchannel_store::ValueKey;
-use peerchannel_wire::{ChannelName, Channels, Tier};
+use peerchannel_wire::{ChannelName, Channels, Features, Tier};
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
 use super::KeyedWrites;
-use super::rivals::{OwnValue, find};
+use super::rivals::{Findings, OwnValue, find};
 use super::slot::{Checked, Slot, Verdict, Write};
 use crate::host::{Accepted, Host, PublishLane, WhenBusy};
 use crate::replay::{ANSWER_WAIT, value_sources};
@@ -87,9 +87,12 @@ impl KeyedWrites {
     /// Takes the next due channel that is not busy, and the others that need answers from the same sources. Also returns
     /// the number of archives that must answer.
     fn take_due(&self, is_busy: impl Fn(&ChannelName) -> bool) -> Option<(Vec<ChannelName>, usize)> {
+        // For several channels, a neighbor without lookups would search all of its values.
+        let channels_max =
+            if self.host.members().do_neighbors_offer(Features::MANY_STREAMS) { CHANNELS_MAX } else { 1 };
         let (mut channels, archives_min) = {
             let table = self.lock();
-            let mut due = table.due().filter(|(channel, _)| !is_busy(channel)).take(CHANNELS_MAX).peekable();
+            let mut due = table.due().filter(|(channel, _)| !is_busy(channel)).take(channels_max).peekable();
             let archives_min = due.peek()?.1;
             let alike = due.filter(|(_, archives)| *archives == archives_min);
             (alike.map(|(channel, _)| channel.clone()).collect(), archives_min)
@@ -120,41 +123,27 @@ impl KeyedWrites {
             return Ok(true);
         }
         let mut findings = find(host, &self.lookups, sources, claims, archives_min).await;
-        let mut has_failed = false;
         let is_answered = findings.answers > 0 || host.members().has_legacy_neighbor();
+        let mut outranked = Vec::new();
         for subject in subjects.into_iter().filter(|subject| is_answered || subject.is_trusted) {
             let verdict = subject.slot.lock().evaluate(subject.number, findings.rivals.remove(&subject.key));
-            let message = match verdict {
-                Verdict::Stands => Some(subject.message.clone()),
-                Verdict::Republish => {
-                    let Ok(message) = self.republish(host, &subject).await else {
-                        has_failed = true;
-                        continue;
-                    };
-                    message
+            match verdict {
+                Verdict::Stands => {
+                    self.record(&subject, Some(subject.message.clone()), &findings, archives_min);
                 }
-                Verdict::Undecided => None,
-            };
-            let mut table = self.lock();
-            let mut slot = subject.slot.lock();
-            let is_provisional =
-                !subject.is_trusted && !findings.has_remote && !host.members().has_legacy_neighbor();
-            let is_met = message.is_some() && findings.archives >= archives_min;
-            if let Some(message) = message {
-                slot.checked = Some(Checked {
-                    through: subject.number,
-                    archives: findings.archives,
-                    message,
-                    is_provisional,
-                });
+                Verdict::Undecided => self.record(&subject, None, &findings, archives_min),
+                Verdict::Republish => outranked.push(subject),
             }
-            if let Some(latest) = slot.latest.as_mut().filter(|latest| latest.number == subject.number) {
-                // Once a write is confirmed, a later ambiguous rival must not cause it to be republished.
-                latest.is_awaited &= !is_met;
-                slot.is_demanded &= !is_met;
-                if !is_provisional {
-                    table.unpin(&subject.key);
-                }
+        }
+        if !outranked.is_empty() {
+            // The other writes are confirmed now, because publishing may have to wait.
+            self.checks.send_replace(());
+        }
+        let mut has_failed = false;
+        for subject in outranked {
+            match self.republish(host, &subject).await {
+                Ok(message) => self.record(&subject, message, &findings, archives_min),
+                Err(_) => has_failed = true,
             }
         }
         // `publish_now` cannot wait for the value clock, so refresh the clock for its later writes.
@@ -162,6 +151,31 @@ impl KeyedWrites {
             self.clock.refresh(host, channel)?;
         }
         Ok(!has_failed && is_answered && findings.archives >= archives_min)
+    }
+
+    /// Records the result of a write's check: the message that carries it, or `None` if that is undecided.
+    fn record(&self, subject: &Subject, message: Option<Accepted>, findings: &Findings, archives_min: usize) {
+        let mut table = self.lock();
+        let mut slot = subject.slot.lock();
+        let is_provisional =
+            !subject.is_trusted && !findings.has_remote && !self.host.members().has_legacy_neighbor();
+        let is_met = message.is_some() && findings.archives >= archives_min;
+        if let Some(message) = message {
+            slot.checked = Some(Checked {
+                through: subject.number,
+                archives: findings.archives,
+                message,
+                is_provisional,
+            });
+        }
+        if let Some(latest) = slot.latest.as_mut().filter(|latest| latest.number == subject.number) {
+            // Once a write is confirmed, a later ambiguous rival must not cause it to be republished.
+            latest.is_awaited &= !is_met;
+            slot.is_demanded &= !is_met;
+            if !is_provisional {
+                table.unpin(&subject.key);
+            }
+        }
     }
 
     /// Returns this node's writes in `channels` that must be checked for conflicting values, at most one per

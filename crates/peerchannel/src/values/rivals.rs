@@ -1,6 +1,6 @@
 //! Queries to archives and neighbors for values that supersede this node's writes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -137,13 +137,13 @@ async fn ask(
         sighting.is_rival
     };
     lookups.learn(&host, source, &keys, select).await?;
+    let rivals = answer.values.iter().filter(|(_, value)| value.is_rival && !value.is_own);
+    let contested: BTreeSet<_> = rivals.map(|((channel, _), _)| channel).collect();
     // The earliest sent write is the most likely to have arrived.
-    let own = claims
-        .values()
+    let writes = claims.values().filter(|claim| contested.contains(&claim.message.stream.channel));
+    let own = writes
         .min_by_key(|claim| (claim.message.sequence.get() == 0, claim.published, claim.message.sequence));
-    if let Some(own) = own
-        && answer.values.values().any(|value| value.is_rival && !value.is_own)
-    {
+    if let Some(own) = own {
         answer.clock =
             timeout(ANSWER_WAIT, read_clock(&host, source, &own.message)).await.unwrap_or_default();
     }

@@ -242,7 +242,13 @@ impl Node {
     /// messages.
     #[must_use]
     pub fn has_legacy_neighbor(&self) -> bool {
-        self.links.flooding().any(|link| !link.features.contains(peerchannel_wire::Features::CUSTODY))
+        !self.do_neighbors_offer(peerchannel_wire::Features::CUSTODY)
+    }
+
+    /// Returns whether the link to every neighbor has `features`.
+    #[must_use]
+    pub fn do_neighbors_offer(&self, features: peerchannel_wire::Features) -> bool {
+        self.links.flooding().all(|link| link.features.contains(features))
     }
 
     /// Returns whether a filter or a ban applies to a stream.

@@ -29,7 +29,7 @@ impl Node {
     #[must_use]
     pub fn channels_max(&self) -> usize {
         let own = self.cx.config.channels_per_join();
-        if self.links.flooding().all(|link| link.features.contains(Features::MANY_STREAMS)) {
+        if self.do_neighbors_offer(Features::MANY_STREAMS) {
             return own;
         }
         own.min(FEW_STREAMS_MAX / 2)
