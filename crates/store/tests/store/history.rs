@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use peerchannel_store::{Changes, Log as _, SimulatedDisk};
-use peerchannel_wire::{Channels, Epoch, LoggedBatch, ReplayQuery, StreamId, Window};
+use peerchannel_store::{Answer, Changes, Log as _, SimulatedDisk};
+use peerchannel_wire::{Channels, Epoch, LoggedBatch, Lookup, ReplayQuery, StreamId, Window};
 
-use crate::common::{batch, changes, everything, history, list, on, seq, stream, values};
+use crate::common::{batch, changes, everything, history, list, on, seq, stream, texts, values};
 
 #[test]
 fn replay_is_sorted_by_time_but_preserves_the_order_of_each_publisher() {
@@ -112,4 +112,17 @@ fn values_and_deletions_converge_in_any_order() {
         assert_eq!(values(&store), ["", "bob", "2"]);
         assert_eq!(history(&store), [""; 0]);
     }
+}
+
+#[test]
+fn lookup_yields_the_named_values_from_their_times_on() {
+    let store = on(&SimulatedDisk::default(), everything());
+    let (a, b) = (stream(1, "a"), stream(1, "b"));
+    let batches = [batch(&a, 1, 10, &["x=1", "y=2", "z=3"]), batch(&b, 1, 20, &["x=4", "y=5"])];
+    store.commit(&changes(batches), 30).unwrap();
+    let mut lookup = Lookup::default();
+    for (stream, key, since_ms) in [(&a, "w", 0), (&a, "y", 10), (&a, "z", 11), (&b, "x", 11)] {
+        lookup.keys.insert((stream.channel.clone(), key.into()), since_ms);
+    }
+    assert_eq!(texts(&store, Answer::lookup(lookup)), ["2", "4"]);
 }
