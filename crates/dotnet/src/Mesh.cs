@@ -81,6 +81,7 @@ public sealed class Mesh : IDisposable
         Worker.RunAsync(node, options.For(Selection.Pattern(pattern)), handler, cancellationToken);
 
     /// <summary>Waits until this node has a neighbor.</summary>
+    /// <exception cref="JoinException">A member has refused its password or ticket, and none has admitted it since. It keeps looking.</exception>
     public Task WaitOnlineAsync(CancellationToken cancellationToken = default) => online.WaitAsync(cancellationToken);
 
     /// <summary>Returns the members that this node knows, including itself.</summary>
@@ -94,6 +95,23 @@ public sealed class Mesh : IDisposable
     /// <summary>Replaces this member's <see cref="Member.Metadata"/>, of up to 512 bytes.</summary>
     public Task SetMetadataAsync(byte[] metadata, CancellationToken cancellationToken = default) =>
         node.RunAsync("setMetadata", null, metadata, cancellationToken);
+
+    /// <summary>Returns a ticket with this node's addresses, for <see cref="MeshOptions.Ticket"/>. It holds no credential.</summary>
+    /// <param name="lifetime">The default is that it does not expire.</param>
+    /// <param name="cancellationToken">Cancels the call.</param>
+    public async Task<string> InviteAsync(TimeSpan? lifetime = null, CancellationToken cancellationToken = default) =>
+        (string)(await node.RunAsync("invite", lifetime ?? Timeout.InfiniteTimeSpan, null, cancellationToken).ConfigureAwait(false)).Value!;
+
+    /// <summary>Returns a ticket that admits its holder to a mesh with a password, without telling the password.</summary>
+    /// <param name="lifetime">How long the ticket is valid.</param>
+    /// <param name="uses">The number of nodes that it admits. The default is any.</param>
+    /// <param name="cancellationToken">Cancels the call.</param>
+    public async Task<string> AdmitByTicketAsync(TimeSpan lifetime, int? uses = null, CancellationToken cancellationToken = default) =>
+        (string)(await node.RunAsync("admitByTicket", new object?[] { lifetime, uses }, null, cancellationToken).ConfigureAwait(false)).Value!;
+
+    /// <summary>Makes all members refuse a ticket from <see cref="AdmitByTicketAsync"/>.</summary>
+    public Task RevokeTicketAsync(string ticket, CancellationToken cancellationToken = default) =>
+        node.RunAsync("revokeTicket", ticket ?? throw new ArgumentNullException(nameof(ticket)), null, cancellationToken);
 
     /// <summary>Waits until other members have this node's messages, and leaves the mesh.</summary>
     /// <exception cref="LeaveException">The timeout passed first. The node has left all the same.</exception>
@@ -110,6 +128,13 @@ public sealed class Mesh : IDisposable
     /// <inheritdoc cref="Dispose"/>
     public ValueTask DisposeAsync() => new(Task.Run(Dispose));
 #endif
+
+    /// <summary>Asks the library, which knows of a change before <see cref="IsOnline"/> does.</summary>
+    internal async Task<bool> AskOnlineAsync()
+    {
+        Reply status = await node.RunAsync("status", null, null, CancellationToken.None).ConfigureAwait(false);
+        return ((JsonObject)status.Value!).Flag("online");
+    }
 
     private async Task<IReadOnlyList<Member>> ListAsync(string command, CancellationToken cancellationToken)
     {
@@ -148,12 +173,15 @@ public sealed class Mesh : IDisposable
                 online.Set(change.Type == "online");
                 break;
             case "lagged":
-                Reply status = await node.RunAsync("status", null, null, CancellationToken.None).ConfigureAwait(false);
-                online.Set(((JsonObject)status.Value!).Flag("online"));
+                online.Set(await AskOnlineAsync().ConfigureAwait(false));
                 break;
             case "refused" or "resolver_failed":
                 // These explain why a program finds no mesh.
                 Errors.Warn(change.Description);
+                if (change is { Type: "refused", Reason: "credential" or "ticket" })
+                {
+                    online.Refuse(change);
+                }
                 break;
         }
         try

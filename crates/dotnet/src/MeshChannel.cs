@@ -89,7 +89,9 @@ public sealed class MeshChannel
     /// <summary>Answers this channel's requests. The requester gets the message of a handler's exception.</summary>
     /// <param name="handler">Returns the reply to a request.</param>
     /// <param name="concurrency">The number of handlers that may run at once.</param>
-    /// <param name="cancellationToken">Stops the server. The task then completes after the running handlers.</param>
+    /// <param name="cancellationToken">
+    /// Stops the server. The task then completes after the running handlers, whose own token is canceled 10 s later.
+    /// </param>
     public Task ServeAsync(Func<MemberMessage, CancellationToken, Task<byte[]>> handler, int concurrency = 1, CancellationToken cancellationToken = default) =>
         Server.RunAsync(node.Start("serve", new object[] { Name, concurrency }), handler, cancellationToken);
 

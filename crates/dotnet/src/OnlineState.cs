@@ -3,41 +3,63 @@ namespace PeerChannel;
 /// <summary>Whether a node has a neighbor. One task sets it, and any may wait for it.</summary>
 internal sealed class OnlineState
 {
-    /// <summary>Completes with true when the node is online, and with false when it has left.</summary>
-    private volatile TaskCompletionSource<bool> signal = NewSignal();
+    /// <summary>How long other members may still admit the node after one has refused it.</summary>
+    private static readonly TimeSpan RefusalGrace = TimeSpan.FromSeconds(2);
 
-    public bool IsOnline => signal.Task is { IsCompleted: true, Result: true };
+    private volatile Period current = new();
+
+    public bool IsOnline => current.Ended.Task is { IsCompleted: true, Result: true };
 
     public void Set(bool isOnline)
     {
         if (isOnline)
         {
-            signal.TrySetResult(true);
+            current.Ended.TrySetResult(true);
         }
         else if (IsOnline)
         {
-            signal = NewSignal();
+            current = new Period();
         }
+    }
+
+    /// <summary>Notes that a member has refused the node's credential, which fails the waits until another admits it.</summary>
+    public void Refuse(MeshEventArgs refusal)
+    {
+        Period period = current;
+        _ = Task.Delay(RefusalGrace).ContinueWith(_ => period.Refusal.TrySetResult(refusal), TaskScheduler.Default);
     }
 
     public void Close()
     {
         Set(false);
-        signal.TrySetResult(false);
+        current.Ended.TrySetResult(false);
     }
 
     public async Task WaitAsync(CancellationToken cancellationToken)
     {
-        TaskCompletionSource<bool> cancelled = NewSignal();
+        Period period = current;
+        var cancelled = new TaskCompletionSource<bool>(TaskCreationOptions.RunContinuationsAsynchronously);
         using (cancellationToken.Register(() => cancelled.TrySetCanceled(cancellationToken)))
         {
-            Task<bool> first = await Task.WhenAny(signal.Task, cancelled.Task).ConfigureAwait(false);
-            if (!await first.ConfigureAwait(false))
-            {
-                throw new MeshClosedException("this node has left the mesh");
-            }
+            Task first = await Task.WhenAny(period.Ended.Task, period.Refusal.Task, cancelled.Task).ConfigureAwait(false);
+            await first.ConfigureAwait(false);
+        }
+        if (!period.Ended.Task.IsCompleted)
+        {
+            throw new JoinException(period.Refusal.Task.Result.Description, period.Refusal.Task.Result.Reason!);
+        }
+        if (!period.Ended.Task.Result)
+        {
+            throw new MeshClosedException("this node has left the mesh");
         }
     }
 
-    private static TaskCompletionSource<bool> NewSignal() => new(TaskCreationOptions.RunContinuationsAsynchronously);
+    /// <summary>One time without a neighbor.</summary>
+    private sealed class Period
+    {
+        /// <summary>Completes with true when the node is online, and with false when it has left.</summary>
+        public TaskCompletionSource<bool> Ended { get; } = new(TaskCreationOptions.RunContinuationsAsynchronously);
+
+        public TaskCompletionSource<MeshEventArgs> Refusal { get; } = new(TaskCreationOptions.RunContinuationsAsynchronously);
+    }
 }

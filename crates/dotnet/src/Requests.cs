@@ -46,9 +46,13 @@ public sealed class MemberMessage
 /// <summary>Passes a channel's requests to a handler. The library limits how many are accepted at once.</summary>
 internal static class Server
 {
+    /// <summary>How long handlers may run on after their server has stopped: a request's default timeout.</summary>
+    private static readonly TimeSpan StopGrace = TimeSpan.FromSeconds(10);
+
     public static async Task RunAsync(Call server, Func<MemberMessage, CancellationToken, Task<byte[]>> handler, CancellationToken cancellationToken)
     {
         var running = new List<Task>();
+        using var overdue = new CancellationTokenSource();
         try
         {
             await server.Node.WaitAsync(server, [], cancellationToken).ConfigureAwait(false);
@@ -57,7 +61,7 @@ internal static class Server
                 (Call call, Reply reply) = await server.Node.CreateAsync("accept", server.Id, null, cancellationToken).ConfigureAwait(false);
                 var request = new MemberMessage(((JsonObject)reply.Value!).Text("sender"), reply.Payload);
                 running.RemoveAll(task => task.IsCompleted);
-                running.Add(Task.Run(() => AnswerAsync(call, () => handler(request, cancellationToken)), CancellationToken.None));
+                running.Add(Task.Run(() => AnswerAsync(call, () => handler(request, overdue.Token)), CancellationToken.None));
             }
         }
         catch (OperationCanceledException) when (cancellationToken.IsCancellationRequested)
@@ -67,6 +71,7 @@ internal static class Server
         finally
         {
             server.Dispose();
+            overdue.CancelAfter(StopGrace);
             await Task.WhenAll(running).ConfigureAwait(false);
         }
     }
@@ -84,6 +89,7 @@ internal static class Server
             catch (Exception error)
             {
                 failure = Errors.Reason(error);
+                Errors.Warn($"the handler of a request failed: {error}");
             }
             await request.Node.RunAsync("answer", new object?[] { request.Id, failure }, reply, CancellationToken.None).ConfigureAwait(false);
         }

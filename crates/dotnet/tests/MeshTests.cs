@@ -157,6 +157,47 @@ internal static class MeshTests
         await serving;
     }
 
+    public static async Task ServerThatStopsAnswersTheRequestsThatItIsHandling(Scene scene)
+    {
+        Mesh ann = await scene.JoinAsync("ann");
+        using var stop = new CancellationTokenSource();
+        Task serving = ann.Channel("slow").ServeAsync(
+            async (request, token) =>
+            {
+                stop.Cancel();
+                await Task.Delay(100, token);
+                return request.Payload;
+            },
+            cancellationToken: stop.Token);
+        MeshChannel channel = (await scene.JoinAsync("bob")).Channel("slow");
+        Check.Equal((await channel.RequestAsync("tea", new RequestOptions { Timeout = Scene.Deadline })).Text, "tea");
+        await serving;
+    }
+
+    public static async Task WrongPasswordFailsTheWaitAndATicketAdmits(Scene scene)
+    {
+        static void Secure(MeshOptions options, string? password)
+        {
+            options.Open = false;
+            options.Password = password;
+        }
+        Mesh ann = await scene.JoinAsync("ann", options => Secure(options, "violet anchor tundra pickle orbit lamp"));
+        MeshOptions wrong = scene.Options("eve");
+        Secure(wrong, "maple window quartz ribbon falcon drum");
+        Mesh eve = scene.Own(await Mesh.JoinAsync("test", wrong));
+        Check.Equal((await Check.ThrowsAsync<JoinException>(() => eve.WaitOnlineAsync())).Code, "credential");
+        eve.Dispose();
+
+        string ticket = await ann.AdmitByTicketAsync(TimeSpan.FromHours(1));
+        Task<Mesh> JoinWithTicketAsync() => Mesh.JoinAsync(ticket, new MeshOptions { Listen = "127.0.0.1:0", Resolvers = { "none" } });
+        await scene.Own(await JoinWithTicketAsync()).WaitOnlineAsync();
+        await ann.RevokeTicketAsync(ticket);
+        Mesh late = scene.Own(await JoinWithTicketAsync());
+        Check.Equal((await Check.ThrowsAsync<JoinException>(() => late.WaitOnlineAsync())).Code, "ticket");
+        string addresses = await ann.InviteAsync();
+        Check.Equal((await Check.ThrowsAsync<JoinException>(() => Mesh.JoinAsync(addresses, new MeshOptions()))).Code, "credential");
+    }
+
     public static async Task GroupRetriesRejectsAndResumes(Scene scene)
     {
         Mesh ann = await scene.JoinAsync("ann", options =>
