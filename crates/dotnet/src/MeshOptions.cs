@@ -50,8 +50,12 @@ public sealed class MeshOptions
     /// <summary>Lets the node work without a neighbor, instead of buffering up to 4 MiB until it has one.</summary>
     public bool Standalone { get; set; }
 
-    /// <summary>Delivers this node's own messages to its subscriptions.</summary>
-    public bool Echo { get; set; }
+    /// <summary>Delivers this node's own messages to its subscriptions. A WCF instance gets them unless this is set to false.</summary>
+    public bool Echo
+    {
+        get => ChosenEcho ?? false;
+        set => ChosenEcho = value;
+    }
 
     /// <summary>Receives only the channels that this node subscribes to.</summary>
     public bool Selective { get; set; }
@@ -61,6 +65,8 @@ public sealed class MeshOptions
 
     /// <summary>The number of messages that may wait in each subscription.</summary>
     public int? QueueItems { get; set; }
+
+    internal bool? ChosenEcho { get; private set; }
 
     internal JsonObject ToJson(string mesh)
     {

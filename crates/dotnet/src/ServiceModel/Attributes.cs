@@ -14,6 +14,14 @@ internal static class Attributes
     public static bool Has(MemberInfo member, string name) =>
         member.GetCustomAttributesData().Any(attribute => attribute.AttributeType.FullName == $"System.ServiceModel.{name}Attribute");
 
+    /// <summary>Returns the <c>Name</c> that the first of some attributes sets, from the metadata alone.</summary>
+    public static string? NameIn(IEnumerable<CustomAttributeData> attributes, params string[] names) => attributes
+        .Where(attribute => names.Any(name => attribute.AttributeType.FullName == $"System.ServiceModel.{name}Attribute"))
+        .SelectMany(attribute => attribute.NamedArguments ?? [])
+        .Where(argument => argument.MemberName == "Name")
+        .Select(argument => (string?)argument.TypedValue.Value)
+        .FirstOrDefault();
+
     public static object? Property(this Attribute attribute, string name) =>
         attribute.GetType().GetProperty(name)?.GetValue(attribute);
 }

@@ -10,6 +10,10 @@ internal sealed class Contract
 
     private readonly Dictionary<MethodInfo, Operation> sent = [];
     private readonly Dictionary<XmlQualifiedName, Operation> received = [];
+    private readonly Dictionary<string, Operation> receivedByAction = [];
+
+    /// <summary>The contract, and then those that it extends.</summary>
+    private readonly Type[] contracts;
 
     /// <summary>The contracts and callback contracts. The known types of each apply to all operations.</summary>
     private readonly Type[] interfaces;
@@ -18,7 +22,7 @@ internal sealed class Contract
     /// <param name="instance">The receiver, if there is one.</param>
     public Contract(Type channel, object? instance)
     {
-        Type[] contracts = [.. WithBases(channel).Where(type => Attributes.Find(type, "ServiceContract") is not null)];
+        contracts = [.. WithBases(channel).Where(type => Attributes.Find(type, "ServiceContract") is not null)];
         if (!channel.IsInterface || contracts.Length == 0)
         {
             throw new ArgumentException($"{channel} is not an interface with [ServiceContract]");
@@ -28,14 +32,13 @@ internal sealed class Contract
         foreach (Type contract in contracts)
         {
             Attribute attribute = Attributes.Find(contract, "ServiceContract")!;
-            string xmlNamespace = (string?)attribute.Property("Namespace") ?? DefaultNamespace;
-            foreach (Operation operation in Operations(contract, xmlNamespace))
+            foreach (Operation operation in Operations(contract, NameOf(contract)))
             {
                 sent[operation.Method] = operation;
             }
             if (instance is not null)
             {
-                AddReceived((Type?)attribute.Property("CallbackContract"), contract, xmlNamespace, instance);
+                AddReceived((Type?)attribute.Property("CallbackContract"), contract, instance);
             }
         }
         if (instance is not null && received.Count == 0)
@@ -44,7 +47,7 @@ internal sealed class Contract
                 $"{instance.GetType()} implements neither {contracts[0]} nor its callback contract; give the object itself, not an InstanceContext");
         }
         Attribute first = Attributes.Find(contracts[0], "ServiceContract")!;
-        Name = (string?)first.Property("Name") ?? contracts[0].Name;
+        Name = NameOf(contracts[0]).Name;
         ClientChannel = first.GetType().Assembly.GetType("System.ServiceModel.IClientChannel");
     }
 
@@ -53,35 +56,74 @@ internal sealed class Contract
     /// <summary>WCF's <c>IClientChannel</c>, from the assembly that the program uses.</summary>
     public Type? ClientChannel { get; }
 
+    /// <summary>The names of the contract and of those that it extends.</summary>
+    public IEnumerable<string> Names => contracts.Select(contract => NameOf(contract).Name).Distinct();
+
+    /// <summary>Returns <see cref="Name"/>, and the names of the other contracts that have an operation.</summary>
+    public IEnumerable<string> NamesWith(Operation operation) =>
+        contracts.Where(operation.Method.DeclaringType!.IsAssignableFrom).Select(contract => NameOf(contract).Name).Prepend(Name).Distinct();
+
     public Operation? FindSent(MethodInfo method) => sent.TryGetValue(method, out Operation? operation) ? operation : null;
 
-    public Operation? FindReceived(XmlQualifiedName name) => received.TryGetValue(name, out Operation? operation) ? operation : null;
+    /// <summary>Finds the operation of a call by its action, as WCF does, or by its name if it has none.</summary>
+    /// <exception cref="InvalidDataException">The instance has no such operation.</exception>
+    public Operation FindReceived(CallHeader call)
+    {
+        Operation? operation;
+        if (call.Action is not null)
+        {
+            return receivedByAction.TryGetValue(call.Action, out operation)
+                ? operation
+                : throw new InvalidDataException($"the contract has no operation with the action {call.Action}");
+        }
+        return received.TryGetValue(call.Name, out operation)
+            ? operation
+            : throw new InvalidDataException($"the contract has no operation {call.Name.Name} in the namespace \"{call.Name.Namespace}\"");
+    }
 
     /// <summary>An instance receives the callback contract, or, like a service, the contract itself.</summary>
-    private void AddReceived(Type? callback, Type contract, string xmlNamespace, object instance)
+    private void AddReceived(Type? callback, Type contract, object instance)
     {
         Type[] types = callback is not null && callback.IsInstanceOfType(instance) ? [.. WithBases(callback)] : [contract];
         foreach (Type type in types.Where(type => type.IsInstanceOfType(instance)))
         {
-            // A base of the callback contract may be a contract with its own namespace.
-            Attribute? own = type == callback ? null : Attributes.Find(type, "ServiceContract");
-            string typeNamespace = own is null ? xmlNamespace : (string?)own.Property("Namespace") ?? DefaultNamespace;
-            foreach (Operation operation in Operations(type, typeNamespace))
+            // A base of the callback contract may be a contract with its own name.
+            bool hasOwnName = type != callback && Attributes.Find(type, "ServiceContract") is not null;
+            foreach (Operation operation in Operations(type, NameOf(hasOwnName ? type : contract)))
             {
-                // As in WCF, a synchronous method takes precedence over its asynchronous twin.
-                if (operation.Method.ReturnType == typeof(void) || !received.ContainsKey(operation.Name))
+                Add(received, operation.Name, operation);
+                Add(receivedByAction, operation.Action, operation);
+                // The callback contract may be a service contract that senders use directly.
+                if (type == callback && Attributes.Find(type, "ServiceContract") is not null)
                 {
-                    received[operation.Name] = operation;
+                    var direct = new Operation(operation.Method, NameOf(type), interfaces);
+                    Add(receivedByAction, direct.Action, direct);
                 }
             }
         }
     }
 
-    private List<Operation> Operations(Type type, string xmlNamespace)
+    /// <summary>As in WCF, a synchronous method takes precedence over its asynchronous twin.</summary>
+    private static void Add<TKey>(Dictionary<TKey, Operation> operations, TKey key, Operation operation)
+        where TKey : notnull
+    {
+        if (operation.Method.ReturnType == typeof(void) || !operations.ContainsKey(key))
+        {
+            operations[key] = operation;
+        }
+    }
+
+    private static XmlQualifiedName NameOf(Type contract)
+    {
+        Attribute attribute = Attributes.Find(contract, "ServiceContract")!;
+        return new XmlQualifiedName((string?)attribute.Property("Name") ?? contract.Name, (string?)attribute.Property("Namespace") ?? DefaultNamespace);
+    }
+
+    private List<Operation> Operations(Type type, XmlQualifiedName contract)
     {
         List<Operation> operations = [.. type.GetMethods()
             .Where(method => Attributes.Find(method, "OperationContract") is not null)
-            .Select(method => new Operation(method, xmlNamespace, interfaces))];
+            .Select(method => new Operation(method, contract, interfaces))];
         if (operations.GroupBy(it => (it.Name, it.Method.ReturnType)).FirstOrDefault(same => same.Count() > 1) is { } overloads)
         {
             throw new ArgumentException($"{type} has two operations named {overloads.Key.Name.Name}: give one another Name");

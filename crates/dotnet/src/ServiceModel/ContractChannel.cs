@@ -6,20 +6,20 @@ namespace PeerChannel.ServiceModel;
 /// <summary>What a proxy does: it publishes the contract's calls, and implements WCF's <c>IClientChannel</c>.</summary>
 internal sealed class ContractChannel
 {
-    /// <summary>A larger hop count reaches the whole mesh.</summary>
-    private const int HopsMax = 64;
+    /// <summary>WCF's default for opening and for closing.</summary>
+    public static readonly TimeSpan DefaultTimeout = TimeSpan.FromMinutes(1);
 
-    /// <summary>WCF's default for opening and for sending.</summary>
-    private static readonly TimeSpan DefaultTimeout = TimeSpan.FromMinutes(1);
+    /// <summary>How long opening waits for the members of a new node (a guess). Those that it finds later still get its calls.</summary>
+    private static readonly TimeSpan MembersWait = TimeSpan.FromSeconds(1);
 
     private readonly object gate = new();
     private readonly Binding binding;
     private readonly OnlineStatus status;
     private readonly Dictionary<string, Delegate?> handlers = [];
+    private readonly List<Subscription> subscriptions = [];
     private volatile State state = State.Created;
     private SharedMesh? shared;
-    private MeshChannel? channel;
-    private Subscription? subscription;
+    private CallSender? sender;
 
     public ContractChannel(Binding binding, Type type)
     {
@@ -44,8 +44,10 @@ internal sealed class ContractChannel
 
     public bool IsClosed => state == State.Closed;
 
+    private string LossText => $"the last calls in {binding.Route.Channels[0]} may not have reached another member, because none was connected or answered";
+
     /// <summary>Joins the mesh, or waits until another thread has. Events are raised outside the lock.</summary>
-    public void Open(TimeSpan? timeout = null)
+    public void Open(TimeSpan timeout, SynchronizationContext? context)
     {
         if (TryChange(State.Created, State.Opening))
         {
@@ -58,10 +60,10 @@ internal sealed class ContractChannel
                 RequireOpen();
                 return;
             }
-            using var deadline = new CancellationTokenSource(timeout is { TotalDays: >= 24 } ? Timeout.InfiniteTimeSpan : timeout ?? DefaultTimeout);
+            using var deadline = new CancellationTokenSource(ForTimer(timeout));
             try
             {
-                Join(deadline.Token);
+                Join(context, deadline.Token);
             }
             catch (OperationCanceledException)
             {
@@ -76,7 +78,8 @@ internal sealed class ContractChannel
         Raise("Opened");
     }
 
-    public void Close()
+    /// <summary>Waits until another member has the last calls, and reports it if none has them in time.</summary>
+    public void Close(TimeSpan timeout)
     {
         lock (gate)
         {
@@ -87,44 +90,70 @@ internal sealed class ContractChannel
             state = State.Closing;
         }
         Raise("Closing");
+        ExitFlush.Remove(this);
+        // First, because the calls may be waiting for an instance that has stopped reading.
+        CloseSubscriptions();
+        bool isFlushed = FlushAsync(timeout).GetAwaiter().GetResult();
         status.Stop();
-        subscription?.Dispose();
         shared?.Mesh.Left -= Fault;
         bool isConfirmed = shared?.Release() ?? true;
         state = State.Closed;
-        if (status.HasUnsentCalls || !isConfirmed)
+        if (status.HasUnsentCalls || !isFlushed || !isConfirmed)
         {
-            binding.Report(new MeshException($"the last calls in {binding.Channel} may not have reached another member, because none was connected or answered", "nobody"));
+            binding.Report(new MeshException(LossText, "nobody"));
         }
         Raise("Closed");
     }
 
-    private void Join(CancellationToken cancellationToken)
+    /// <summary>Reports to stderr, because the program's handlers may need a thread that has ended.</summary>
+    public async Task FlushAtExitAsync()
+    {
+        if (!await FlushAsync(DefaultTimeout).ConfigureAwait(false) || status.HasUnsentCalls)
+        {
+            Errors.Warn(LossText);
+        }
+    }
+
+    /// <summary>Without a timeout, it is left to the node to report what no member has confirmed when it leaves.</summary>
+    private Task<bool> FlushAsync(TimeSpan timeout) =>
+        sender is null || timeout == TimeSpan.Zero || shared!.Mesh.HasLeft ? Task.FromResult(true) : sender.FlushAsync(ForTimer(timeout));
+
+    private static TimeSpan ForTimer(TimeSpan timeout) => timeout.TotalDays >= 24 ? Timeout.InfiniteTimeSpan : timeout;
+
+    private void CloseSubscriptions()
+    {
+        subscriptions.ForEach(subscription => subscription.Dispose());
+        subscriptions.Clear();
+    }
+
+    private void Join(SynchronizationContext? context, CancellationToken cancellationToken)
     {
         SharedMesh joined = SharedMesh.Acquire(binding.JoinOptions, cancellationToken);
         try
         {
-            channel = joined.Mesh.Channel(binding.Channel);
-            if (binding.Receiver is not null)
+            // As in WCF, a slow instance slows the senders down.
+            var lossless = new SubscribeOptions { Lossless = true };
+            foreach (string name in binding.Receiver is null ? [] : binding.Route.Channels)
             {
-                // As in WCF, a slow instance slows the senders down.
-                subscription = channel.SubscribeAsync(new SubscribeOptions { Lossless = true }, cancellationToken).GetAwaiter().GetResult();
+                subscriptions.Add(joined.Mesh.Channel(name).SubscribeAsync(lossless, cancellationToken).GetAwaiter().GetResult());
             }
-            // As in WCF, a program that opens a channel, calls and closes reaches the members that are there.
-            Task.WaitAny([joined.FirstSearch, Task.Delay(Timeout.Infinite, cancellationToken)], CancellationToken.None);
+            TimeSpan wait = joined.Age < MembersWait ? MembersWait : TimeSpan.Zero;
+            Task.WaitAny([joined.FirstSearch, Task.Delay(wait, cancellationToken)], CancellationToken.None);
         }
         catch
         {
+            CloseSubscriptions();
             joined.Release();
             throw;
         }
         shared = joined;
+        sender = new CallSender(joined);
         state = State.Opened;
-        SynchronizationContext? context = SynchronizationContext.Current;
+        ExitFlush.Add(this);
         status.Follow(joined.Mesh, context);
-        if (binding.Receiver is { } receiver)
+        foreach (Subscription subscription in subscriptions)
         {
-            _ = Task.Run(() => receiver.RunAsync(subscription!, context), CancellationToken.None);
+            _ = Task.Run(() => binding.Receiver!.RunAsync(subscription, context), CancellationToken.None);
         }
         joined.Mesh.Left += Fault;
     }
@@ -158,8 +187,9 @@ internal sealed class ContractChannel
         {
             return InvokeOnChannel(method, arguments);
         }
-        Open();
-        Task sent = SendAsync(operation.Serialize(arguments));
+        Open(DefaultTimeout, SynchronizationContext.Current);
+        IReadOnlyList<string> channels = binding.Route.TargetsOf(operation);
+        Task sent = sender!.SendAsync(channels, operation.Serialize(arguments, channels));
         status.NoteCall();
         if (method.ReturnType == typeof(Task))
         {
@@ -169,34 +199,31 @@ internal sealed class ContractChannel
         return null;
     }
 
-    private async Task SendAsync((byte[] Xml, long? Hops) call)
-    {
-        // WCF does not limit a message whose hop count is 0.
-        PublishOptions? options = call.Hops is > 0 and <= HopsMax ? new PublishOptions { Hops = (int)call.Hops } : null;
-        using var deadline = new CancellationTokenSource(DefaultTimeout);
-        try
-        {
-            await channel!.PublishAsync(call.Xml, options, deadline.Token).ConfigureAwait(false);
-        }
-        catch (OperationCanceledException)
-        {
-            throw new TimeoutException("the mesh did not accept the message within a minute");
-        }
-    }
-
     private object? InvokeOnChannel(MethodInfo method, object?[] arguments)
     {
+        TimeSpan timeout = arguments is { Length: 1 or 3 } && arguments[0] is TimeSpan given ? given : DefaultTimeout;
+        SynchronizationContext? context = SynchronizationContext.Current;
         switch (method.Name)
         {
             case "Open":
-                Open(arguments.OfType<TimeSpan?>().FirstOrDefault());
+                Open(timeout, context);
                 return null;
-            case "Close" or "Abort" or "Dispose":
-                Close();
+            case "Close" or "Dispose":
+                Close(timeout);
+                return null;
+            case "Abort":
+                Close(TimeSpan.Zero);
+                return null;
+            case "BeginOpen":
+                return AsyncResults.Begin(() => Open(timeout, context), arguments);
+            case "BeginClose":
+                return AsyncResults.Begin(() => Close(timeout), arguments);
+            case "EndOpen" or "EndClose":
+                AsyncResults.End(arguments[0]);
                 return null;
 #if NET
             case "DisposeAsync":
-                return new ValueTask(Task.Run(Close));
+                return new ValueTask(Task.Run(() => Close(timeout)));
 #endif
             case "get_State":
                 return Enum.ToObject(method.ReturnType, (int)state);
@@ -245,13 +272,13 @@ internal sealed class ContractChannel
 }
 
 /// <summary>What the channels of one factory share.</summary>
-internal sealed class Binding(Contract contract, JsonObject joinOptions, string channel, Receiver? receiver, Action<Exception> report)
+internal sealed class Binding(Contract contract, JsonObject joinOptions, Route route, Receiver? receiver, Action<Exception> report)
 {
     public Contract Contract => contract;
 
     public JsonObject JoinOptions => joinOptions;
 
-    public string Channel => channel;
+    public Route Route => route;
 
     public Receiver? Receiver => receiver;
 

@@ -1,7 +1,5 @@
 using System.Globalization;
 using System.Reflection;
-using System.Runtime.ExceptionServices;
-using System.Runtime.Serialization;
 using System.Xml;
 
 namespace PeerChannel.ServiceModel;
@@ -12,20 +10,19 @@ namespace PeerChannel.ServiceModel;
 /// </summary>
 internal sealed class Operation
 {
-    /// <summary>WCF's default.</summary>
-    private const int ObjectsMax = 65_536;
-
     /// <summary>WCF's default depth for a message's whole envelope.</summary>
     private const int DepthMax = 32;
 
-    private readonly Type[] knownTypes;
     private readonly Type? messageType;
-    private readonly Part[] parts;
+    private readonly MessagePart[] parts;
 
     /// <summary>The index in <see cref="parts"/> of the member with <c>[PeerHopCount]</c>, or -1.</summary>
     private readonly int hopCount = -1;
 
-    public Operation(MethodInfo method, string xmlNamespace, IEnumerable<Type> contracts)
+    /// <param name="method">A method with <c>[OperationContract]</c>.</param>
+    /// <param name="contract">The name of its service contract.</param>
+    /// <param name="contracts">The interfaces whose known types apply.</param>
+    public Operation(MethodInfo method, XmlQualifiedName contract, IEnumerable<Type> contracts)
     {
         Method = method;
         Attribute attribute = Attributes.Find(method, "OperationContract")!;
@@ -35,19 +32,20 @@ internal sealed class Operation
         {
             name = name.Remove(name.Length - "Async".Length);
         }
-        Name = new XmlQualifiedName((string?)attribute.Property("Name") ?? name, xmlNamespace);
-        knownTypes = [.. KnownTypes(method).Concat(contracts.SelectMany(KnownTypes)).Distinct()];
+        Name = new XmlQualifiedName((string?)attribute.Property("Name") ?? name, contract.Namespace);
+        Action = (string?)attribute.Property("Action") ?? DefaultAction(contract, Name.Name);
+        Type[] knownTypes = [.. KnownTypes(method).Concat(contracts.SelectMany(KnownTypes)).Distinct()];
 
         ParameterInfo[] parameters = method.GetParameters();
         if (parameters.Length == 1 && Attributes.Has(parameters[0].ParameterType, "MessageContract"))
         {
             messageType = parameters[0].ParameterType;
-            parts = [.. MessageMembers(messageType).Select(member => new Part(member.Name, TypeOf(member), member, this))];
+            parts = [.. MessageMembers(messageType).Select(member => MessagePart.Of(member, contract.Namespace, knownTypes))];
             hopCount = Array.FindIndex(parts, part => Attributes.Has(part.Member!, "PeerHopCount"));
         }
         else
         {
-            parts = [.. parameters.Select(parameter => new Part(parameter.Name!, parameter.ParameterType, null, this))];
+            parts = [.. parameters.Select(parameter => MessagePart.Of(parameter, contract.Namespace, knownTypes))];
         }
     }
 
@@ -55,8 +53,10 @@ internal sealed class Operation
 
     public XmlQualifiedName Name { get; }
 
-    /// <summary>Returns the XML of a call, and its hop count if it has one.</summary>
-    public (byte[] Xml, long? Hops) Serialize(object?[] arguments)
+    public string Action { get; }
+
+    /// <summary>Returns the XML of a call that is published in <paramref name="channels"/>, and its hop count if it has one.</summary>
+    public (byte[] Xml, long? Hops) Serialize(object?[] arguments, IReadOnlyList<string> channels)
     {
         object?[] values = arguments;
         if (messageType is not null)
@@ -67,7 +67,7 @@ internal sealed class Operation
         using var xml = new MemoryStream();
         using (XmlDictionaryWriter writer = XmlDictionaryWriter.CreateTextWriter(xml))
         {
-            writer.WriteStartElement(Name.Name, Name.Namespace);
+            new CallHeader(Name, Action, channels).Write(writer);
             for (int index = 0; index < parts.Length; index++)
             {
                 parts[index].Write(writer, values[index]);
@@ -87,22 +87,26 @@ internal sealed class Operation
     }
 
     /// <summary>Returns the arguments of a call. As in WCF, missing ones get their default, and unknown ones are ignored.</summary>
-    public object?[] Deserialize(XmlDictionaryReader reader, int? hopsLeft)
+    public object?[] Deserialize(XmlDictionaryReader reader, CallHeader header, int? hopsLeft)
     {
+        if (header.Name.Namespace != Name.Namespace)
+        {
+            throw new InvalidDataException($"the action {Action} has the namespace \"{Name.Namespace}\" here, not \"{header.Name.Namespace}\"");
+        }
         object?[] values = new object?[parts.Length];
         if (!reader.IsEmptyElement)
         {
             reader.ReadStartElement();
             while (reader.IsStartElement())
             {
-                int index = Array.FindIndex(parts, part => part.Serializer.IsStartObject(reader));
+                int index = reader.NamespaceURI == Name.Namespace ? MessagePart.IndexIn(parts, reader, header.Action is not null) : -1;
                 if (index < 0)
                 {
                     reader.Skip();
                 }
                 else
                 {
-                    values[index] = parts[index].Serializer.ReadObject(reader);
+                    values[index] = parts[index].Read(reader);
                 }
             }
             reader.ReadEndElement();
@@ -113,7 +117,7 @@ internal sealed class Operation
         }
         if (hopCount >= 0 && hopsLeft is not null)
         {
-            values[hopCount] = Convert.ChangeType(hopsLeft, TypeOf(parts[hopCount].Member!), CultureInfo.InvariantCulture);
+            values[hopCount] = Convert.ChangeType(hopsLeft, parts[hopCount].Type, CultureInfo.InvariantCulture);
         }
         object message = Activator.CreateInstance(messageType, nonPublic: true)!;
         for (int index = 0; index < parts.Length; index++)
@@ -121,6 +125,17 @@ internal sealed class Operation
             parts[index].Set(message, values[index]);
         }
         return [message];
+    }
+
+    private static string DefaultAction(XmlQualifiedName contract, string operation)
+    {
+        string prefix = contract.Namespace switch
+        {
+            "" => "urn:",
+            string text when text[text.Length - 1] == '/' => text,
+            string text => text + "/",
+        };
+        return $"{prefix}{contract.Name}/{operation}";
     }
 
     private void RequireSupported(Attribute attribute)
@@ -168,48 +183,5 @@ internal sealed class Operation
         return type is null
             ? []
             : MessageMembers(type.BaseType).Concat(type.GetMembers(Declared).Where(it => markers.Any(name => Attributes.Has(it, name))));
-    }
-
-    private static Type TypeOf(MemberInfo member) => (member as FieldInfo)?.FieldType ?? ((PropertyInfo)member).PropertyType;
-
-    /// <summary>An argument, or a field or property of a message contract.</summary>
-    private sealed class Part(string name, Type type, MemberInfo? member, Operation operation)
-    {
-        public MemberInfo? Member => member;
-
-        public DataContractSerializer Serializer { get; } = new(type, new DataContractSerializerSettings
-        {
-            RootName = new XmlDictionary().Add(name),
-            RootNamespace = new XmlDictionary().Add(operation.Name.Namespace),
-            KnownTypes = operation.knownTypes,
-            MaxItemsInObjectGraph = ObjectsMax,
-        });
-
-        public void Write(XmlDictionaryWriter writer, object? value)
-        {
-            try
-            {
-                Serializer.WriteObject(writer, value);
-            }
-            catch (TargetInvocationException error) when (error.InnerException is not null)
-            {
-                // Mono's serializer uses reflection, and does not unwrap its own errors.
-                ExceptionDispatchInfo.Capture(error.GetBaseException()).Throw();
-            }
-        }
-
-        public object? Get(object message) => member is FieldInfo field ? field.GetValue(message) : ((PropertyInfo)member!).GetValue(message);
-
-        public void Set(object message, object? value)
-        {
-            if (member is FieldInfo field)
-            {
-                field.SetValue(message, value);
-            }
-            else
-            {
-                ((PropertyInfo)member!).SetValue(message, value);
-            }
-        }
     }
 }

@@ -1,3 +1,4 @@
+using System.Diagnostics;
 using PeerChannel.Interop;
 
 namespace PeerChannel.ServiceModel;
@@ -8,39 +9,30 @@ namespace PeerChannel.ServiceModel;
 /// </summary>
 /// <typeparam name="TChannel">The contract, or an interface that extends it with <c>IClientChannel</c>.</typeparam>
 public sealed class PeerChannelFactory<TChannel> : IDisposable
-    where TChannel : class
 {
-    private const string Scheme = "net.p2p://";
-
     private readonly Binding binding;
     private readonly List<ContractChannel> channels = [];
     private bool isClosed;
 
     /// <summary>Creates a factory whose channels only send.</summary>
-    /// <param name="address"><c>net.p2p://MESH/CHANNEL</c>. Without a path, the channel has the contract's name.</param>
-    /// <param name="options">The credential, and other options. The node is always standalone, with echo.</param>
+    /// <param name="address"><c>net.p2p://MESH/CHANNEL</c>, or the name of an endpoint in <c>App.config</c>.</param>
+    /// <param name="options">The credential, and other options. The node is always standalone.</param>
     public PeerChannelFactory(string address, MeshOptions options) : this(address, options, null) { }
 
-    /// <summary>Creates a factory whose channels also receive, including their own calls.</summary>
+    /// <summary>Creates a factory whose channels also receive. That includes their own calls, unless <c>Echo</c> is set to false.</summary>
     /// <param name="instance">Implements the callback contract, or else the contract itself.</param>
-    /// <param name="address"><c>net.p2p://MESH/CHANNEL</c>. Without a path, the channel has the contract's name.</param>
-    /// <param name="options">The credential, and other options. The node is always standalone, with echo.</param>
+    /// <param name="address"><c>net.p2p://MESH/CHANNEL</c>, or the name of an endpoint in <c>App.config</c>.</param>
+    /// <param name="options">The credential, and other options. The node is always standalone.</param>
     public PeerChannelFactory(object instance, string address, MeshOptions options)
         : this(address, options, instance ?? throw new ArgumentNullException(nameof(instance))) { }
 
     private PeerChannelFactory(string address, MeshOptions options, object? instance)
     {
-        if (!address.StartsWith(Scheme, StringComparison.OrdinalIgnoreCase))
-        {
-            throw new ArgumentException($"\"{address}\" is not of the form {Scheme}MESH/CHANNEL", nameof(address));
-        }
-        string[] parts = address.Substring(Scheme.Length).TrimEnd('/').Split(['/'], 2);
+        var endpoint = Endpoint.Of(address);
         var contract = new Contract(typeof(TChannel), instance);
-        JsonObject join = options.ToJson(parts[0].ToLowerInvariant());
-        join["echo"] = true;
-        ((JsonObject)join["native"]!)["standalone"] = true;
-        Receiver? receiver = instance is null ? null : new Receiver(contract, instance, Report);
-        binding = new Binding(contract, join, parts.Length == 2 ? parts[1] : contract.Name, receiver, Report);
+        var route = new Route(contract, endpoint.Path, options);
+        Receiver? receiver = instance is null ? null : new Receiver(contract, route, instance, Report) { TakesOwnCalls = options.ChosenEcho ?? true };
+        binding = new Binding(contract, endpoint.Join(options), route, receiver, Report);
     }
 
     /// <summary>
@@ -57,27 +49,31 @@ public sealed class PeerChannelFactory<TChannel> : IDisposable
     public TChannel OpenChannel()
     {
         ContractChannel channel = Add();
-        channel.Open();
+        channel.Open(ContractChannel.DefaultTimeout, SynchronizationContext.Current);
         return (TChannel)channel.Instance;
     }
 
-    /// <summary>Closes all channels. The last channel of a mesh leaves it, as <see cref="Mesh.Dispose"/> does.</summary>
-    public void Close()
+    /// <summary>Closes all channels, after up to a minute for their last calls. The last channel of a mesh leaves it.</summary>
+    public void Close() => Close(ContractChannel.DefaultTimeout);
+
+    /// <summary>Closes all channels. <see cref="Error"/> reports calls that no other member has within the timeout.</summary>
+    public void Close(TimeSpan timeout)
     {
         lock (channels)
         {
             isClosed = true;
         }
+        var elapsed = Stopwatch.StartNew();
         foreach (ContractChannel channel in channels)
         {
-            channel.Close();
+            channel.Close(timeout == Timeout.InfiniteTimeSpan ? timeout : TimeSpan.FromTicks(Math.Max(0, timeout.Ticks - elapsed.Elapsed.Ticks)));
         }
     }
 
-    /// <inheritdoc cref="Close"/>
-    public void Abort() => Close();
+    /// <summary>Closes all channels, and waits only as long as <see cref="Mesh.Dispose"/> does.</summary>
+    public void Abort() => Close(TimeSpan.Zero);
 
-    /// <inheritdoc cref="Close"/>
+    /// <inheritdoc cref="Close()"/>
     public void Dispose() => Close();
 
     private ContractChannel Add()

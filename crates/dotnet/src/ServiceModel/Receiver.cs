@@ -4,10 +4,13 @@ using System.Xml;
 namespace PeerChannel.ServiceModel;
 
 /// <summary>Calls an instance for each message of a subscription, one at a time.</summary>
-internal sealed class Receiver(Contract contract, object instance, Action<Exception> report)
+internal sealed class Receiver(Contract contract, Route route, object instance, Action<Exception> report)
 {
     /// <summary>The end of the latest call, for which the next waits, even if it is from another channel.</summary>
     private Task previous = Task.CompletedTask;
+
+    /// <summary>Whether the instance gets the calls that its own node has made.</summary>
+    public bool TakesOwnCalls { get; set; }
 
     /// <param name="subscription">Disposing it ends this task.</param>
     /// <param name="context">The context that opened the channel, such as that of a UI thread.</param>
@@ -28,8 +31,10 @@ internal sealed class Receiver(Contract contract, object instance, Action<Except
             }
             try
             {
-                (MethodInfo method, object?[] arguments) = Decode(message);
-                await InvokeInTurnAsync(context, () => method.Invoke(instance, arguments) as Task).ConfigureAwait(false);
+                if ((TakesOwnCalls || !message.IsOwn) && Decode(message) is { } invoke)
+                {
+                    await InvokeInTurnAsync(context, () => PeerCall.Run(message, invoke)).ConfigureAwait(false);
+                }
             }
             catch (Exception error)
             {
@@ -38,15 +43,20 @@ internal sealed class Receiver(Contract contract, object instance, Action<Except
         }
     }
 
-    private (MethodInfo Method, object?[] Arguments) Decode(MeshMessage message)
+    /// <summary>Returns a function that calls the instance, or null if another channel has the same call.</summary>
+    private Func<Task?>? Decode(MeshMessage message)
     {
         try
         {
             using XmlDictionaryReader reader = Operation.OpenReader(message.Payload);
-            var name = new XmlQualifiedName(reader.LocalName, reader.NamespaceURI);
-            Operation operation = contract.FindReceived(name)
-                ?? throw new InvalidDataException($"the contract has no operation {name.Name} in the namespace \"{name.Namespace}\"");
-            return (operation.Method, operation.Deserialize(reader, message.HopsLeft));
+            var header = CallHeader.Read(reader);
+            if (route.IsCopy(header, message.Channel))
+            {
+                return null;
+            }
+            Operation operation = contract.FindReceived(header);
+            object?[] arguments = operation.Deserialize(reader, header, message.HopsLeft);
+            return () => operation.Method.Invoke(instance, arguments) as Task;
         }
         catch (Exception error)
         {

@@ -1,4 +1,5 @@
 using System.Collections.Concurrent;
+using System.Diagnostics;
 using PeerChannel.Interop;
 
 namespace PeerChannel.ServiceModel;
@@ -15,6 +16,7 @@ internal sealed class SharedMesh
     private static readonly ConcurrentDictionary<string, Slot> Slots = new();
 
     private readonly Slot slot;
+    private readonly Stopwatch age = Stopwatch.StartNew();
     private int users;
 
     private SharedMesh(Slot slot, Mesh mesh)
@@ -25,6 +27,9 @@ internal sealed class SharedMesh
     }
 
     public Mesh Mesh { get; }
+
+    /// <summary>The time since the node has joined.</summary>
+    public TimeSpan Age => age.Elapsed;
 
     /// <summary>Completes when the node knows the members, or has found none in time.</summary>
     public Task FirstSearch { get; }
@@ -89,7 +94,7 @@ internal sealed class SharedMesh
             await mesh.WaitOnlineAsync(deadline.Token).ConfigureAwait(false);
             await mesh.WaitMembersAsync(deadline.Token).ConfigureAwait(false);
         }
-        catch (Exception error) when (error is OperationCanceledException or MeshClosedException)
+        catch (Exception error) when (error is OperationCanceledException or MeshClosedException or JoinException)
         {
             // The node is alone, or its channels fault.
         }

@@ -1,0 +1,119 @@
+using System.Diagnostics;
+using System.ServiceModel;
+using System.Text.RegularExpressions;
+using PeerChannel;
+using PeerChannel.ServiceModel;
+
+namespace Tests;
+
+/// <summary>Tests of the last calls before a channel closes or its program exits.</summary>
+internal static class ClosingTests
+{
+    /// <summary>The argument with which this program runs <see cref="SendAndExit"/>.</summary>
+    internal const string ExitMode = "--send-and-exit";
+
+    private const string Address = "net.p2p://test/chat";
+    private const int Count = 14;
+
+    public static async Task ProgramThatExitsWithoutClosingLosesNoCall(Scene scene)
+    {
+        Mesh seed = await scene.JoinAsync("seed");
+        using Subscription inbox = await seed.Channel("chat").SubscribeAsync(new SubscribeOptions { Lossless = true });
+        string arguments = $"\"{typeof(ClosingTests).Assembly.Location}\" {ExitMode} {seed.LocalAddress}";
+#if NET
+        using Process sender = Process.Start(Environment.ProcessPath!, arguments);
+#else
+        using Process sender = Process.Start("mono", arguments);
+#endif
+        for (int number = 0; number < Count; number++)
+        {
+            Check.That(await inbox.ReadAsync() is MeshMessage message && message.Text.Contains($">{number} "), $"call {number} arrives");
+        }
+        sender.WaitForExit();
+        Check.Equal(sender.ExitCode, 0);
+    }
+
+    public static async Task CloseWaitsForAMemberThatPauses(Scene scene)
+    {
+        foreach (bool pausesBeforeOpen in new[] { false, true })
+        {
+            using var member = new NativeMember();
+            MeshOptions options = scene.Options("ann");
+            options.Resolvers[0] = "static:" + await member.AddressAsync();
+            var errors = new List<Exception>();
+            PeerChannelFactory<IText> factory = scene.Own(new PeerChannelFactory<IText>(Address, options));
+            factory.Error += (_, error) => errors.Add(error.GetException());
+            IText proxy = factory.CreateChannel();
+            var channel = (IClientChannel)proxy;
+            if (!pausesBeforeOpen)
+            {
+                channel.Open();
+                await channel.GetProperty<Mesh>().WaitMembersAsync();
+            }
+            var elapsed = Stopwatch.StartNew();
+            Task paused = member.PauseAsync(TimeSpan.FromSeconds(pausesBeforeOpen ? 1.5 : 3.5));
+            proxy.Put("last words");
+            channel.Close(Scene.Deadline);
+            await paused;
+            // On a stalled machine, the pause may outlast the link or the search. The loss must then be reported.
+            bool hasStalled = elapsed.Elapsed.TotalSeconds > (pausesBeforeOpen ? 4.5 : 6);
+            Check.That(errors.Count == 0 ? await member.PrintsAsync("last words") : hasStalled, "the call arrives");
+        }
+    }
+
+    internal static void SendAndExit(string seed)
+    {
+        var options = new MeshOptions { Open = true, Listen = "127.0.0.1:0", Resolvers = { $"static:{seed}" } };
+        IText proxy = new PeerChannelFactory<IText>(Address, options).OpenChannel();
+        ((IClientChannel)proxy).GetProperty<Mesh>().WaitMembersAsync().Wait();
+        for (int number = 0; number < Count; number++)
+        {
+            proxy.Put($"{number} ".PadRight(500_000));
+        }
+    }
+
+    private sealed class NativeMember : IDisposable
+    {
+        private readonly Process process = Process.Start(new ProcessStartInfo(
+            Environment.GetEnvironmentVariable("NATIVE_MEMBER")!, "node test --open --json --listen 127.0.0.1:0 --resolver none")
+        {
+            UseShellExecute = false,
+            RedirectStandardInput = true,
+            RedirectStandardOutput = true,
+        })!;
+
+        public async Task<string> AddressAsync() => Regex.Match((await process.StandardOutput.ReadLineAsync())!, @"127\.0\.0\.1:\d+").Value;
+
+        /// <summary>The process has got its signal to stop when this returns its task.</summary>
+        public async Task PauseAsync(TimeSpan time)
+        {
+            Signal("STOP");
+            await Task.Delay(time);
+            Signal("CONT");
+        }
+
+        public async Task<bool> PrintsAsync(string text)
+        {
+            while (await process.StandardOutput.ReadLineAsync() is { } line)
+            {
+                if (line.Contains(text))
+                {
+                    return true;
+                }
+            }
+            return false;
+        }
+
+        public void Dispose()
+        {
+            process.Kill();
+            process.Dispose();
+        }
+
+        private void Signal(string name)
+        {
+            using Process kill = Process.Start("sh", $"-c \"kill -{name} {process.Id}\"");
+            kill.WaitForExit();
+        }
+    }
+}
