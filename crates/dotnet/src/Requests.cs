@@ -56,15 +56,15 @@ internal static class Server
         try
         {
             await server.Node.WaitAsync(server, [], cancellationToken).ConfigureAwait(false);
-            while (true)
+            while (!cancellationToken.IsCancellationRequested)
             {
-                (Call call, Reply reply) = await server.Node.CreateAsync("accept", server.Id, null, cancellationToken).ConfigureAwait(false);
+                (Call call, Reply reply) = await AcceptAsync(server, cancellationToken).ConfigureAwait(false);
                 var request = new MemberMessage(((JsonObject)reply.Value!).Text("sender"), reply.Payload);
                 running.RemoveAll(task => task.IsCompleted);
                 running.Add(Task.Run(() => AnswerAsync(call, () => handler(request, overdue.Token)), CancellationToken.None));
             }
         }
-        catch (OperationCanceledException) when (cancellationToken.IsCancellationRequested)
+        catch (Exception error) when (error is OperationCanceledException or MeshClosedException && cancellationToken.IsCancellationRequested)
         {
             // This is how a server ends.
         }
@@ -73,6 +73,24 @@ internal static class Server
             server.Dispose();
             overdue.CancelAfter(StopGrace);
             await Task.WhenAll(running).ConfigureAwait(false);
+        }
+    }
+
+    /// <summary>Returns a request that has arrived while the wait was being canceled, because releasing it would fail it.</summary>
+    private static async Task<(Call Call, Reply Reply)> AcceptAsync(Call server, CancellationToken cancellationToken)
+    {
+        Call accept = server.Node.Start("accept", server.Id);
+        Task<Reply> waiting = server.Node.WaitAsync(accept, [], cancellationToken);
+        await Task.WhenAny(waiting).ConfigureAwait(false);
+        try
+        {
+            Reply? late = waiting.IsCanceled ? server.Node.TryRead(accept, []) : null;
+            return (accept, late ?? await waiting.ConfigureAwait(false));
+        }
+        catch
+        {
+            accept.Dispose();
+            throw;
         }
     }
 

@@ -61,15 +61,31 @@ internal static class ClosingTests
         }
     }
 
+    public static async Task CloseDoesNotWaitForAMemberThatJoinedAfterTheCall(Scene scene)
+    {
+        var errors = new List<Exception>();
+        PeerChannelFactory<IText> factory = scene.Own(new PeerChannelFactory<IText>(Address, scene.Options("ann")));
+        factory.Error += (_, error) => errors.Add(error.GetException());
+        IText proxy = factory.OpenChannel();
+        var channel = (IClientChannel)proxy;
+        proxy.Put("anybody?");
+        await scene.JoinAsync("bob", options => options.Resolvers[0] = $"static:{channel.GetProperty<Mesh>().LocalAddress}");
+        await Check.EventuallyAsync(() => channel.GetProperty<IOnlineStatus>().IsOnline);
+        factory.Close(Timeout.InfiniteTimeSpan);
+        Check.Equal(errors.Count, 0);
+    }
+
     internal static void SendAndExit(string seed)
     {
         var options = new MeshOptions { Open = true, Listen = "127.0.0.1:0", Resolvers = { $"static:{seed}" } };
         IText proxy = new PeerChannelFactory<IText>(Address, options).OpenChannel();
         ((IClientChannel)proxy).GetProperty<Mesh>().WaitMembersAsync().Wait();
-        for (int number = 0; number < Count; number++)
+        void Put(int number) => proxy.Put($"{number} ".PadRight(500_000));
+        for (int number = 0; number < Count - 1; number++)
         {
-            proxy.Put($"{number} ".PadRight(500_000));
+            Put(number);
         }
+        AppDomain.CurrentDomain.ProcessExit += (_, _) => Put(Count - 1);
     }
 
     private sealed class NativeMember : IDisposable

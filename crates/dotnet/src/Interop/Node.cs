@@ -99,7 +99,8 @@ internal sealed class Node : IDisposable
     private void OnDomainUnload(object sender, EventArgs arguments) => Dispose();
 #endif
 
-    private Reply? TryRead(Call call, byte[] buffer)
+    /// <summary>Returns the reply of a call if it has finished.</summary>
+    public Reply? TryRead(Call call, byte[] buffer)
     {
         long status = NativeMethods.Wait(handle, call.Id, 0, buffer, (nuint)buffer.Length, out NativeMethods.Lengths lengths);
         switch (status)

@@ -9,6 +9,9 @@ internal sealed class CallSender(SharedMesh shared)
     /// <summary>WCF's default.</summary>
     private static readonly TimeSpan SendTimeout = TimeSpan.FromMinutes(1);
 
+    /// <summary>How long the first query for the members that have a call may take. Each further one may take twice as long.</summary>
+    private static readonly TimeSpan FirstQueryLimit = TimeSpan.FromMilliseconds(500);
+
     /// <summary>The latest reliable call that each channel of the mesh has accepted. Members get the earlier ones first.</summary>
     private readonly Dictionary<string, Task<Sent?>> lastCalls = [];
 
@@ -17,7 +20,7 @@ internal sealed class CallSender(SharedMesh shared)
         using var deadline = new CancellationTokenSource(SendTimeout);
         // WCF does not limit a message whose hop count is 0.
         Task SendIn(string channel) => call.Hops is > 0 and <= HopsMax
-            ? SendHopLimitedAsync(channel, call.Xml, (int)call.Hops, deadline.Token)
+            ? shared.Mesh.Channel(channel).PublishAsync(call.Xml, new PublishOptions { Hops = (int)call.Hops }, deadline.Token)
             : SendReliable(channel, call.Xml, deadline.Token);
         try
         {
@@ -37,33 +40,26 @@ internal sealed class CallSender(SharedMesh shared)
         using var stop = new CancellationTokenSource();
         lock (lastCalls)
         {
-            confirmed = Task.WhenAll([.. lastCalls.Values.Select(last => ConfirmAsync(last, timeout, stop.Token))]);
+            confirmed = Task.WhenAll([.. lastCalls.Values.Select(last => ConfirmAsync(last, stop.Token))]);
         }
         await Task.WhenAny(confirmed, Task.Delay(timeout, stop.Token)).ConfigureAwait(false);
         stop.Cancel();
         return confirmed.Status == TaskStatus.RanToCompletion && confirmed.Result.All(it => it);
     }
 
-    /// <summary>Nobody gets such a call later, so it waits until a new node has looked for members.</summary>
-    private async Task SendHopLimitedAsync(string channel, byte[] xml, int hops, CancellationToken cancellationToken)
-    {
-        await shared.FirstSearch.ConfigureAwait(false);
-        await shared.Mesh.Channel(channel).PublishAsync(xml, new PublishOptions { Hops = hops }, cancellationToken).ConfigureAwait(false);
-    }
-
     private Task<Receipt> SendReliable(string channel, byte[] xml, CancellationToken cancellationToken)
     {
         lock (lastCalls)
         {
-            bool isOnline = shared.Mesh.IsOnline;
+            CancellationToken neighborLost = shared.Mesh.IsOnline ? shared.NeighborLost : new CancellationToken(canceled: true);
             Task<Receipt> accepted = shared.Mesh.Channel(channel).PublishWithReceiptAsync(xml, null, cancellationToken);
             lastCalls.TryGetValue(channel, out Task<Sent?>? previous);
-            lastCalls[channel] = LatestAsync(previous, accepted, isOnline);
+            lastCalls[channel] = LatestAsync(previous, accepted, neighborLost);
             return accepted;
         }
     }
 
-    private static async Task<Sent?> LatestAsync(Task<Sent?>? previous, Task<Receipt> accepted, bool wasOnline)
+    private static async Task<Sent?> LatestAsync(Task<Sent?>? previous, Task<Receipt> accepted, CancellationToken neighborLost)
     {
         Sent? earlier = previous is null ? null : await previous.ConfigureAwait(false);
         await Task.WhenAny(accepted).ConfigureAwait(false);
@@ -73,10 +69,10 @@ internal sealed class CallSender(SharedMesh shared)
             return earlier;
         }
         earlier?.Receipt.Dispose();
-        return new Sent(accepted.Result, wasOnline);
+        return new Sent(accepted.Result, neighborLost);
     }
 
-    private async Task<bool> ConfirmAsync(Task<Sent?> last, TimeSpan timeout, CancellationToken cancellationToken)
+    private async Task<bool> ConfirmAsync(Task<Sent?> last, CancellationToken cancellationToken)
     {
         if (await last.ConfigureAwait(false) is not { } sent)
         {
@@ -84,9 +80,15 @@ internal sealed class CallSender(SharedMesh shared)
         }
         try
         {
-            return sent.WasOnline
-                ? await CommitAsync(sent.Receipt, cancellationToken).ConfigureAwait(false)
-                : await DeliverAsync(sent.Receipt, timeout, cancellationToken).ConfigureAwait(false);
+            Task committed = sent.Receipt.WaitCommittedAsync(cancellationToken);
+            bool wasCommitted = committed.IsCompleted;
+            // A standalone node commits a message itself while no neighbor is a custodian, so the members are asked.
+            if (await AwaitDeliveryAsync(sent, cancellationToken).ConfigureAwait(false))
+            {
+                return true;
+            }
+            await committed.ConfigureAwait(false);
+            return wasCommitted || await shared.Mesh.AskOnlineAsync().ConfigureAwait(false);
         }
         catch (MeshException)
         {
@@ -94,31 +96,36 @@ internal sealed class CallSender(SharedMesh shared)
         }
     }
 
-    private async Task<bool> CommitAsync(Receipt receipt, CancellationToken cancellationToken)
+    /// <summary>
+    /// Waits until a member has a call. Returns false once that may never happen, because members that join after a call
+    /// are not counted.
+    /// </summary>
+    private static async Task<bool> AwaitDeliveryAsync(Sent sent, CancellationToken cancellationToken)
     {
-        Task committed = receipt.WaitCommittedAsync(cancellationToken);
-        bool hadToWait = !committed.IsCompleted;
-        await committed.ConfigureAwait(false);
-        // A standalone node commits its messages itself when it loses its last neighbor.
-        return !hadToWait || await shared.Mesh.AskOnlineAsync().ConfigureAwait(false);
-    }
-
-    /// <summary>The node has committed such a call itself, so only the members can tell whether they have it.</summary>
-    private async Task<bool> DeliverAsync(Receipt receipt, TimeSpan timeout, CancellationToken cancellationToken)
-    {
-        await shared.FirstSearch.ConfigureAwait(false);
-        if (!shared.Mesh.IsOnline)
+        using var stop = CancellationTokenSource.CreateLinkedTokenSource(sent.NeighborLost, cancellationToken);
+        try
         {
-            return true;
+            // A query ends early only when all members have the call, and one of them may have stalled.
+            for (TimeSpan limit = FirstQueryLimit; ; limit += limit)
+            {
+                (int members, int of) = await sent.Receipt.WaitDeliveredAsync(limit, stop.Token).ConfigureAwait(false);
+                if (members > 0 || of == 0)
+                {
+                    return members > 0;
+                }
+            }
         }
-        (int members, _) = await receipt.WaitDeliveredAsync(timeout, cancellationToken).ConfigureAwait(false);
-        return members > 0;
+        catch (OperationCanceledException) when (!cancellationToken.IsCancellationRequested)
+        {
+            return false;
+        }
     }
 
-    private sealed class Sent(Receipt receipt, bool wasOnline)
+    private sealed class Sent(Receipt receipt, CancellationToken neighborLost)
     {
         public Receipt Receipt => receipt;
 
-        public bool WasOnline => wasOnline;
+        /// <summary>Canceled unless the node had neighbors when it made the call, and still has all of them.</summary>
+        public CancellationToken NeighborLost => neighborLost;
     }
 }

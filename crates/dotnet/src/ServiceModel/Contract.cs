@@ -59,9 +59,13 @@ internal sealed class Contract
     /// <summary>The names of the contract and of those that it extends.</summary>
     public IEnumerable<string> Names => contracts.Select(contract => NameOf(contract).Name).Distinct();
 
-    /// <summary>Returns <see cref="Name"/>, and the names of the other contracts that have an operation.</summary>
-    public IEnumerable<string> NamesWith(Operation operation) =>
-        contracts.Where(operation.Method.DeclaringType!.IsAssignableFrom).Select(contract => NameOf(contract).Name).Prepend(Name).Distinct();
+    /// <summary>Returns <see cref="Name"/>, and the names of the other contracts that have an operation, each before its bases.</summary>
+    public IEnumerable<string> NamesWith(Operation operation) => contracts
+        .Where(operation.Method.DeclaringType!.IsAssignableFrom)
+        .OrderByDescending(contract => contract.GetInterfaces().Length)
+        .Select(contract => NameOf(contract).Name)
+        .Prepend(Name)
+        .Distinct();
 
     public Operation? FindSent(MethodInfo method) => sent.TryGetValue(method, out Operation? operation) ? operation : null;
 
@@ -69,16 +73,18 @@ internal sealed class Contract
     /// <exception cref="InvalidDataException">The instance has no such operation.</exception>
     public Operation FindReceived(CallHeader call)
     {
-        Operation? operation;
-        if (call.Action is not null)
+        // The name comes first, because several operations may have one action.
+        if (received.TryGetValue(call.Name, out Operation? operation) && (call.Action ?? operation.Action) == operation.Action)
         {
-            return receivedByAction.TryGetValue(call.Action, out operation)
-                ? operation
-                : throw new InvalidDataException($"the contract has no operation with the action {call.Action}");
+            return operation;
         }
-        return received.TryGetValue(call.Name, out operation)
+        if (call.Action is null)
+        {
+            throw new InvalidDataException($"the contract has no operation {call.Name.Name} in the namespace \"{call.Name.Namespace}\"");
+        }
+        return receivedByAction.TryGetValue(call.Action, out operation)
             ? operation
-            : throw new InvalidDataException($"the contract has no operation {call.Name.Name} in the namespace \"{call.Name.Namespace}\"");
+            : throw new InvalidDataException($"the contract has no operation with the action {call.Action}");
     }
 
     /// <summary>An instance receives the callback contract, or, like a service, the contract itself.</summary>

@@ -9,7 +9,7 @@ internal sealed class ContractChannel
     /// <summary>WCF's default for opening and for closing.</summary>
     public static readonly TimeSpan DefaultTimeout = TimeSpan.FromMinutes(1);
 
-    /// <summary>How long opening waits for the members of a new node (a guess). Those that it finds later still get its calls.</summary>
+    /// <summary>How long opening waits for the members of a new node (a guess). The first call waits for the rest of the search.</summary>
     private static readonly TimeSpan MembersWait = TimeSpan.FromSeconds(1);
 
     private readonly object gate = new();
@@ -90,10 +90,10 @@ internal sealed class ContractChannel
             state = State.Closing;
         }
         Raise("Closing");
-        ExitFlush.Remove(this);
         // First, because the calls may be waiting for an instance that has stopped reading.
         CloseSubscriptions();
         bool isFlushed = FlushAsync(timeout).GetAwaiter().GetResult();
+        ExitFlush.Remove(this);
         status.Stop();
         shared?.Mesh.Left -= Fault;
         bool isConfirmed = shared?.Release() ?? true;
@@ -116,7 +116,7 @@ internal sealed class ContractChannel
 
     /// <summary>Without a timeout, it is left to the node to report what no member has confirmed when it leaves.</summary>
     private Task<bool> FlushAsync(TimeSpan timeout) =>
-        sender is null || timeout == TimeSpan.Zero || shared!.Mesh.HasLeft ? Task.FromResult(true) : sender.FlushAsync(ForTimer(timeout));
+        sender is null || (timeout <= TimeSpan.Zero && timeout != Timeout.InfiniteTimeSpan) || shared!.Mesh.HasLeft ? Task.FromResult(true) : sender.FlushAsync(ForTimer(timeout));
 
     private static TimeSpan ForTimer(TimeSpan timeout) => timeout.TotalDays >= 24 ? Timeout.InfiniteTimeSpan : timeout;
 
@@ -188,9 +188,15 @@ internal sealed class ContractChannel
             return InvokeOnChannel(method, arguments);
         }
         Open(DefaultTimeout, SynchronizationContext.Current);
+        // As in WCF, a program that opens a channel, calls and closes reaches the members that are there.
+        shared!.FirstSearch.Wait();
         IReadOnlyList<string> channels = binding.Route.TargetsOf(operation);
         Task sent = sender!.SendAsync(channels, operation.Serialize(arguments, channels));
         status.NoteCall();
+        if (ExitFlush.HasBegun)
+        {
+            FlushAtExitAsync().GetAwaiter().GetResult();
+        }
         if (method.ReturnType == typeof(Task))
         {
             return sent;

@@ -29,6 +29,9 @@ internal sealed class Endpoint
 
     public string? Path { get; }
 
+    /// <summary>Whether <see cref="Mesh"/> is long enough for a ticket, which a join takes in place of a name.</summary>
+    public bool MayBeTicket => Mesh.Length > 64;
+
 #if NET
     private static string ConfigurationFile =>
         (string?)AppContext.GetData("APP_CONFIG_FILE") ?? System.IO.Path.Combine(AppContext.BaseDirectory, $"{AppDomain.CurrentDomain.FriendlyName}.dll.config");

@@ -8,6 +8,9 @@ internal static class ExitFlush
 
     static ExitFlush() => AppDomain.CurrentDomain.ProcessExit += (_, _) => Run();
 
+    /// <summary>Once this is true, nothing waits for a further call unless its caller does.</summary>
+    public static bool HasBegun { get; private set; }
+
     public static void Add(ContractChannel channel)
     {
         lock (Open)
@@ -29,6 +32,7 @@ internal static class ExitFlush
         ContractChannel[] channels;
         lock (Open)
         {
+            HasBegun = true;
             channels = [.. Open];
         }
         Task.WaitAll([.. channels.Select(channel => channel.FlushAtExitAsync())]);

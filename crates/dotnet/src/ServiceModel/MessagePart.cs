@@ -64,8 +64,9 @@ internal sealed class MessagePart
     /// <param name="namesParts">Whether the sender sets the attribute <c>part</c> where the two names differ.</param>
     public static int IndexIn(MessagePart[] parts, XmlReader reader, bool namesParts)
     {
-        int index = namesParts ? -1 : Array.FindIndex(parts, part => part.elementName == reader.LocalName);
         string name = reader.GetAttribute(NameAttribute) ?? reader.LocalName;
+        // A header and a member of the body may have one name.
+        int index = Array.FindIndex(parts, part => part.elementName == reader.LocalName && (part.Name == name || !namesParts));
         return index >= 0 ? index : Array.FindIndex(parts, part => part.Name == name);
     }
 

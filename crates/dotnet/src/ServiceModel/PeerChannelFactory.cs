@@ -30,7 +30,7 @@ public sealed class PeerChannelFactory<TChannel> : IDisposable
     {
         var endpoint = Endpoint.Of(address);
         var contract = new Contract(typeof(TChannel), instance);
-        var route = new Route(contract, endpoint.Path, options);
+        var route = new Route(contract, endpoint, options);
         Receiver? receiver = instance is null ? null : new Receiver(contract, route, instance, Report) { TakesOwnCalls = options.ChosenEcho ?? true };
         binding = new Binding(contract, endpoint.Join(options), route, receiver, Report);
     }

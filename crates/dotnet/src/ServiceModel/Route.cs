@@ -14,14 +14,14 @@ internal sealed class Route
     private readonly ConcurrentDictionary<Operation, string[]> targets = new();
 
     /// <param name="contract">The factory's contract.</param>
-    /// <param name="path">The path of its address, if that has one.</param>
+    /// <param name="endpoint">Its address.</param>
     /// <param name="options">The options of its mesh.</param>
-    public Route(Contract contract, string? path, MeshOptions options)
+    public Route(Contract contract, Endpoint endpoint, MeshOptions options)
     {
         this.contract = contract;
         // Rights and sealing go by channel, so a copy in another one could reach members who must not read the call.
-        bool mayHaveRights = options.MemberFile is not null || options.Certificate is not null || options.Ticket is not null;
-        Channels = path is null && !mayHaveRights ? [.. contract.Names] : [path ?? contract.Name];
+        bool mayHaveRights = options.MemberFile is not null || options.Certificate is not null || options.Ticket is not null || endpoint.MayBeTicket;
+        Channels = endpoint.Path is null && !mayHaveRights ? [.. contract.Names] : [endpoint.Path ?? contract.Name];
     }
 
     /// <summary>The channels that an instance reads. The first is that of the address.</summary>

@@ -5,7 +5,9 @@ using PeerChannel.Interop;
 namespace PeerChannel.ServiceModel;
 
 /// <summary>A node that all channels with the same mesh and options share, as in WCF. The last one leaves the mesh.</summary>
+#pragma warning disable CA1001 // A token source without a timer holds no resource.
 internal sealed class SharedMesh
+#pragma warning restore CA1001
 {
     /// <summary>How long a new node waits for the mesh before it continues alone (a guess).</summary>
     private static readonly TimeSpan MembersTimeout = TimeSpan.FromSeconds(5);
@@ -17,16 +19,21 @@ internal sealed class SharedMesh
 
     private readonly Slot slot;
     private readonly Stopwatch age = Stopwatch.StartNew();
+    private volatile CancellationTokenSource neighborLost = new();
     private int users;
 
     private SharedMesh(Slot slot, Mesh mesh)
     {
         this.slot = slot;
         Mesh = mesh;
+        mesh.Changed += (_, change) => NoteChange(change);
         FirstSearch = SearchAsync(mesh);
     }
 
     public Mesh Mesh { get; }
+
+    /// <summary>A token that is canceled when the node next loses a neighbor.</summary>
+    public CancellationToken NeighborLost => neighborLost.Token;
 
     /// <summary>The time since the node has joined.</summary>
     public TimeSpan Age => age.Elapsed;
@@ -56,6 +63,14 @@ internal sealed class SharedMesh
         lock (slot)
         {
             return --users > 0 || Leave();
+        }
+    }
+
+    private void NoteChange(MeshEventArgs change)
+    {
+        if (change.Type is "neighbor_down" or "lagged")
+        {
+            Interlocked.Exchange(ref neighborLost, new CancellationTokenSource()).Cancel();
         }
     }
 
