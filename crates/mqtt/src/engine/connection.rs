@@ -7,7 +7,8 @@ use mqtt_proto::v5::{Connect, DisconnectReasonCode, Packet, Publish, SubscribeRe
 use mqtt_proto::{QoS, TopicName};
 
 use super::context::{Context, Ticket};
-use super::hub::SessionId;
+use super::ids::SessionId;
+use super::queue::QUEUE_MAX;
 use crate::auth::PolicyId;
 use crate::codec::{self, Fault, Version};
 use crate::limits::Limits;
@@ -21,13 +22,10 @@ pub(super) const WINDOW: u16 = 256;
 const V3_QOS2_WINDOW: u16 = 20;
 
 /// Bytes of unacknowledged messages at which a client gets no further one.
-const WINDOW_BYTES: usize = super::queue::QUEUE_MAX / 4;
+const WINDOW_BYTES: usize = QUEUE_MAX / 4;
 
 /// Bytes of unsent replies at which a connection's input pauses.
 const REPLIES_MAX: usize = 32 << 10;
-
-/// The index of a connection. It is reused after `Engine::remove`.
-pub(crate) type ConnectionId = usize;
 
 /// ```text
 /// Opened ─ CONNECT ─► Authenticating ─► Connected ─► Closed

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use mqtt_proto::v5::{Connack, ConnectReasonCode, Disconnect};
 use slab::Slab;
 
-use super::connection::{Connection, ConnectionId, Phase};
+use super::connection::{Connection, Phase};
 use super::context::{Context, Effect, Incident, Ticket};
-use super::hub::SessionId;
+use super::ids::{ConnectionId, SessionId};
 use crate::auth::PolicyId;
 use crate::codec::Fault;
 use crate::limits::Limits;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use mqtt_proto::TopicFilter;
 
-use super::connection::ConnectionId;
+use super::ids::ConnectionId;
 use super::log::Log;
 use super::sys::Traffic;
 use crate::record::Key;

@@ -8,9 +8,9 @@ use mqtt_proto::{QoS, TopicFilter};
 use slab::Slab;
 
 use super::checkpoints::Slot;
-use super::connection::ConnectionId;
 use super::context::{Context, Effect, Incident, JobId};
 use super::flights::job_of;
+use super::ids::{ConnectionId, SessionId};
 use super::outbound::Offer;
 use super::progress::ReplayId;
 use super::queue::{ENTRY_BYTES, Entry, QUEUE_MAX, Source};
@@ -25,9 +25,6 @@ use crate::topic;
 /// Memory of all queues in bytes above which each is limited to [`SCARCE_QUEUE_MAX`].
 const QUEUES_MAX: usize = 512 << 20;
 const SCARCE_QUEUE_MAX: usize = 64 << 10;
-
-/// The index of a session. It is reused after the session has ended.
-pub(crate) type SessionId = usize;
 
 /// Where a routed message comes from.
 #[derive(Debug, Clone, Copy)]

@@ -12,6 +12,7 @@
 
 mod context;
 mod copies;
+mod ids;
 
 mod connection;
 mod connections;
@@ -55,7 +56,6 @@ use mqtt_proto::v5::{ConnectReasonCode, DisconnectReasonCode};
 
 use self::batches::Batches;
 use self::bridges::Bridges;
-pub(crate) use self::connection::ConnectionId;
 use self::connection::Phase;
 use self::connections::Connections;
 use self::context::{Context, Incident};
@@ -64,7 +64,7 @@ pub(crate) use self::directory::{Liveness, Written};
 use self::handshake::Opening;
 pub(crate) use self::holds::{Hold, HoldIndex, Needs};
 use self::hub::Origin;
-pub(crate) use self::hub::SessionId;
+pub(crate) use self::ids::{ConnectionId, SessionId};
 pub(crate) use self::import::Audience;
 use self::import::Import;
 pub(crate) use self::log::LogTopics;

@@ -12,7 +12,8 @@ use mqtt_proto::v5::{PubackReasonCode, Publish};
 use mqtt_proto::{Pid, QoS, QosPid, TopicFilter};
 
 use super::context::{Context, Incident, Ticket};
-use super::hub::{Hub, SessionId};
+use super::hub::Hub;
+use super::ids::SessionId;
 use super::retained::Retained;
 use super::sessions::{DueWill, Sessions};
 use crate::auth::RetainSource;

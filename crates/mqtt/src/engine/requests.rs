@@ -11,7 +11,7 @@ use mqtt_proto::{Pid, QoS, QosPid, TopicFilter};
 
 use super::connection::Connection;
 use super::context::{Context, Incident, Ticket};
-use super::hub::SessionId;
+use super::ids::SessionId;
 use super::progress::SessionPosition;
 use super::publisher::{Published, Publisher, Rejection, Sender, Uplink};
 use super::session::{Options, Session, Start};

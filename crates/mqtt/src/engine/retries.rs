@@ -10,7 +10,8 @@ use mqtt_proto::v5::Publish;
 
 use super::checkpoints::Checkpoint;
 use super::context::{Context, Effect};
-use super::hub::{Hub, SessionId};
+use super::hub::Hub;
+use super::ids::SessionId;
 
 /// How long after its adoption a session keeps the checkpoint for a search. A client repeats its messages as soon as
 /// it is connected, and this allows for connections that break before that.

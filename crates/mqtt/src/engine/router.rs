@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::hub::SessionId;
+use super::ids::SessionId;
 
 /// Maximum memory of all subscriptions in bytes, by the estimate of [`cost`].
 const BYTES_MAX: usize = 256 << 20;

@@ -8,9 +8,9 @@ use mqtt_proto::v5::{LastWill, Packet, Publish, PublishProperties};
 use mqtt_proto::{Pid, QoS, QosPid, TopicFilter};
 
 use super::checkpoints::{Checkpoint, Checkpoints};
-use super::connection::ConnectionId;
 use super::context::Now;
 use super::flights::Flights;
+use super::ids::ConnectionId;
 use super::outbound::Outbound;
 use super::progress::SessionPosition;
 use super::retries::Retries;

@@ -12,11 +12,11 @@ use mqtt_proto::{QoS, TopicFilter};
 use prost::Message as _;
 
 use super::checkpoints::{Checkpoint, Checkpoints};
-use super::connection::ConnectionId;
 use super::context::{Context, Effect, Incident, ShareChange, Ticket};
 use super::directory::{Directory, Written};
 use super::holds::{Hold, Needs};
-use super::hub::{Hub, Origin, SessionId};
+use super::hub::{Hub, Origin};
+use super::ids::{ConnectionId, SessionId};
 use super::late_wills;
 use super::progress::{ReplayId, SessionPosition};
 use super::retained::Retained;

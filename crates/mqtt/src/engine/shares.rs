@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use mqtt_proto::TopicFilter;
 
 use super::context::{Context, Effect, JobId, ShareChange};
-use super::hub::SessionId;
+use super::ids::SessionId;
 
 /// Maximum number of shared subscriptions at one listener. Each has a worker with its own subscriptions.
 const SHARES_MAX: usize = 256;
