@@ -46,6 +46,7 @@ mod directory;
 mod holds;
 mod late_wills;
 mod retries;
+mod search;
 mod sessions;
 
 use std::sync::Arc;
@@ -72,7 +73,7 @@ use self::progress::ReplayId;
 use self::publisher::Publisher;
 pub(crate) use self::publisher::{Accepted, MessageRules, Placement, Rejection, Uplink};
 use self::requests::{Outcome, Request};
-pub(crate) use self::retries::Search;
+pub(crate) use self::search::Search;
 pub(crate) use self::sessions::Replay;
 use self::sessions::{Sessions, TAKEN_OVER};
 use self::status::Status;

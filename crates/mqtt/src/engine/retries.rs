@@ -10,8 +10,6 @@ use mqtt_proto::v5::Publish;
 
 use super::checkpoints::Checkpoint;
 use super::context::{Context, Effect};
-use super::hub::Hub;
-use super::ids::SessionId;
 
 /// How long after its adoption a session keeps the checkpoint for a search. A client repeats its messages as soon as
 /// it is connected, and this allows for connections that break before that.
@@ -66,35 +64,7 @@ impl Retries {
         }
     }
 
-    const fn wanted(&self) -> Option<&Arc<Checkpoint>> {
+    pub(super) const fn wanted(&self) -> Option<&Arc<Checkpoint>> {
         if let Self::Wanted(from) = self { Some(from) } else { None }
-    }
-}
-
-/// A search that the driver should run.
-#[derive(Debug)]
-pub(crate) struct Search {
-    pub(crate) from: Arc<Checkpoint>,
-    sessions: Vec<SessionId>,
-}
-
-impl Search {
-    /// Starts one search for all sessions that want one from the same checkpoint.
-    pub(super) fn begin(hub: &mut Hub) -> Option<Self> {
-        let from = hub.sessions().find_map(|(_, session)| session.retries.wanted())?.clone();
-        let sessions =
-            hub.select(|session| session.retries.wanted().is_some_and(|other| Arc::ptr_eq(other, &from)));
-        for id in &sessions {
-            hub[*id].retries = Retries::Searching;
-        }
-        Some(Self { from, sessions })
-    }
-
-    pub(super) fn end(self, hub: &mut Hub) {
-        for id in self.sessions {
-            if hub.get(id).is_some_and(|session| matches!(session.retries, Retries::Searching)) {
-                hub[id].retries = Retries::Searched;
-            }
-        }
     }
 }
