@@ -12,8 +12,11 @@ use tokio::time::{sleep, timeout};
 
 use crate::auth::PolicyId;
 use crate::driver::{self, Gate, Shared, Socket};
+use crate::endpoint::{Endpoint, Scheme};
 use crate::mosquitto::MosquittoConf;
-use crate::options::{BrokerOptions, Endpoint, Policy, Scheme, StartError};
+use crate::options::BrokerOptions;
+use crate::policy::Policy;
+use crate::start_error::StartError;
 use crate::stats::BrokerStats;
 
 /// How long [`Broker::stop`] waits until the sessions are saved and the clients are told.

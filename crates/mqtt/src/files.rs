@@ -6,7 +6,7 @@ use std::path::Path;
 
 use peerchannel::security::Text;
 
-use crate::options::StartError;
+use crate::start_error::StartError;
 
 /// Maximum size of a file in bytes. It fits the passwords of 400,000 users.
 const FILE_MAX: u64 = 64 << 20;

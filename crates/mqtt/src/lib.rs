@@ -28,8 +28,10 @@
 //! ```
 
 mod broker;
+mod endpoint;
 mod mosquitto;
 mod options;
+mod start_error;
 mod stats;
 mod status;
 
@@ -38,6 +40,7 @@ mod files;
 mod limits;
 mod message;
 mod order;
+mod policy;
 mod record;
 mod topic;
 
@@ -49,7 +52,9 @@ mod engine;
 pub mod fuzz;
 
 pub use self::broker::Broker;
+pub use self::endpoint::{Endpoint, ParseEndpointError};
 pub use self::mosquitto::MosquittoConf;
-pub use self::options::{BrokerOptions, Endpoint, ParseEndpointError, StartError};
+pub use self::options::BrokerOptions;
+pub use self::start_error::StartError;
 pub use self::stats::BrokerStats;
 pub use self::status::{ListenerStatus, listeners};

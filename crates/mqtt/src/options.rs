@@ -1,19 +1,19 @@
-//! The settings of a listener, and the reasons why it cannot start.
+//! The settings of a listener.
 
-use std::net::SocketAddr;
+use std::fmt;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, io};
 
-use peerchannel::error::ParseAddressError;
-use peerchannel::options::parse_address;
-use thiserror::Error;
 use tokio::io::DuplexStream;
 
-use crate::limits::Limits;
+use crate::endpoint::Endpoint;
 use crate::mosquitto::MosquittoConf;
+use crate::policy::{ClientCertificates, Files, Policy};
+use crate::start_error::StartError;
+
+/// Bytes that a store may hold beyond its rules, by default. It equals the limit of the retained messages.
+const HELD_BYTES_MAX: u64 = 256 << 20;
 
 /// The settings of a [`Broker`](crate::Broker).
 #[derive(Debug, Clone)]
@@ -44,60 +44,6 @@ impl fmt::Debug for Dialer {
 impl std::panic::UnwindSafe for Dialer {}
 impl std::panic::RefUnwindSafe for Dialer {}
 
-/// Who may connect to an endpoint, and how.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Policy {
-    pub(crate) files: Files,
-    pub(crate) allows_anonymous: bool,
-    pub(crate) certificates: ClientCertificates,
-    pub(crate) certificate_dates: CertificateDates,
-    pub(crate) allows_x509v1: bool,
-    pub(crate) requires_tls13: bool,
-    /// Whether each connection begins with a header of the PROXY protocol.
-    pub(crate) is_proxied: bool,
-    pub(crate) limits: Arc<Limits>,
-}
-
-/// The part that certificates of the client CA play at a TLS endpoint.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum ClientCertificates {
-    /// One names the user, and a client without one logs in as at any other endpoint.
-    #[default]
-    Optional,
-    /// One names the user, and a client without one is refused.
-    Required,
-    /// A client needs one, and then logs in as at any other endpoint.
-    RequiredBesideLogin,
-}
-
-/// Whether a client's certificate must be current.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum CertificateDates {
-    #[default]
-    Checked,
-    /// Its chain is checked for the nearest time at which the certificate itself is valid.
-    Ignored,
-}
-
-/// The files that a listener reads again when they change.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Files {
-    pub(crate) passwords: Option<PathBuf>,
-    pub(crate) acl: Option<PathBuf>,
-    /// The certificate chain and its key.
-    pub(crate) identity: Option<(PathBuf, PathBuf)>,
-    pub(crate) client_ca: Option<PathBuf>,
-    pub(crate) crl: Option<PathBuf>,
-}
-
-impl Files {
-    pub(crate) fn paths(&self) -> Vec<&Path> {
-        let identity = self.identity.iter().flat_map(|(chain, key)| [chain, key]);
-        let others = [&self.passwords, &self.acl, &self.client_ca, &self.crl].into_iter().flatten();
-        identity.chain(others).map(PathBuf::as_path).collect()
-    }
-}
-
 impl Default for BrokerOptions {
     fn default() -> Self {
         Self {
@@ -107,7 +53,7 @@ impl Default for BrokerOptions {
             copies: None,
             sessions_max: 100_000,
             neighbor_timeout: Duration::from_secs(2),
-            held_bytes_max: crate::driver::HELD_BYTES_MAX,
+            held_bytes_max: HELD_BYTES_MAX,
             dialer: None,
         }
     }
@@ -269,126 +215,6 @@ impl BrokerOptions {
         };
         Err(StartError::Conflict(conflict))
     }
-}
-
-impl Policy {
-    /// Returns whether clients can prove who they are.
-    pub(crate) fn has_logins(&self) -> bool {
-        self.files.passwords.is_some()
-            || (self.files.client_ca.is_some()
-                && self.certificates != ClientCertificates::RequiredBesideLogin)
-    }
-
-    /// Returns whether anybody may connect, although the options do not say so.
-    pub(crate) fn is_open_by_default(&self) -> bool {
-        !self.allows_anonymous && !self.has_logins()
-    }
-}
-
-/// An address at which a listener accepts clients, with its transport.
-///
-/// Its text is `ADDR:PORT` for TCP, or that after `mqtt://`, `mqtts://` (TLS), `ws://` or `wss://` (WebSocket).
-/// Port 0 picks a free port.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Endpoint {
-    pub(crate) scheme: Scheme,
-    pub(crate) address: SocketAddr,
-    /// Whether `[::]` leaves its port to another socket for IPv4.
-    pub(crate) is_ipv6_only: bool,
-}
-
-/// The layers between a socket and MQTT.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Scheme {
-    pub(crate) is_tls: bool,
-    pub(crate) is_websocket: bool,
-}
-
-impl Endpoint {
-    /// Returns the TCP address.
-    #[must_use]
-    pub const fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    pub(crate) const fn is_tls(&self) -> bool {
-        self.scheme.is_tls
-    }
-}
-
-impl FromStr for Endpoint {
-    type Err = ParseEndpointError;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (scheme, address) = text.trim().split_once("://").unwrap_or(("mqtt", text));
-        let scheme = match scheme.to_ascii_lowercase().as_str() {
-            "mqtt" | "tcp" => Scheme { is_tls: false, is_websocket: false },
-            "mqtts" | "ssl" | "tls" => Scheme { is_tls: true, is_websocket: false },
-            "ws" => Scheme { is_tls: false, is_websocket: true },
-            "wss" => Scheme { is_tls: true, is_websocket: true },
-            _ => return Err(ParseEndpointError::Scheme),
-        };
-        Ok(Self { scheme, address: parse_address(address.trim_end_matches('/'))?, is_ipv6_only: false })
-    }
-}
-
-impl fmt::Display for Endpoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = if self.scheme.is_websocket { "ws" } else { "mqtt" };
-        let suffix = if self.scheme.is_tls { "s" } else { "" };
-        write!(f, "{name}{suffix}://{}", self.address)
-    }
-}
-
-/// Why a text is no [`Endpoint`].
-#[derive(Debug, Error)]
-#[non_exhaustive]
-pub enum ParseEndpointError {
-    /// The scheme is unknown.
-    #[error("expected ADDR:PORT, or that after mqtt://, mqtts://, ws:// or wss://")]
-    Scheme,
-    /// The address is invalid.
-    #[error(transparent)]
-    Address(#[from] ParseAddressError),
-}
-
-/// Why a [`Broker`](crate::Broker) did not start. It has accepted no client.
-#[derive(Debug, Error)]
-#[non_exhaustive]
-pub enum StartError {
-    /// The node was not joined with [`Join::standalone`](peerchannel::Join::standalone).
-    #[error("an MQTT listener must also work alone: join the mesh with `standalone`")]
-    NotStandalone,
-    /// Other machines could connect to this endpoint without authentication.
-    #[error("anybody who reaches {0} could read and write all channels of the mesh")]
-    Unauthenticated(Endpoint),
-    /// The options contradict each other.
-    #[error("{0}")]
-    Conflict(&'static str),
-    /// A file cannot be read, or is invalid.
-    #[error("cannot use {path:?}: {problem}")]
-    #[non_exhaustive]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        problem: String,
-    },
-    /// An endpoint cannot be bound.
-    #[error("cannot listen at {endpoint}")]
-    #[non_exhaustive]
-    Bind {
-        /// The endpoint.
-        endpoint: Endpoint,
-        /// The system's error.
-        source: io::Error,
-    },
-    /// The node has left the mesh.
-    #[error("this node has left the mesh")]
-    Left,
-    /// The member may not read and publish the listeners' records in `$mqtt/#`, or may not read any topic.
-    #[error(transparent)]
-    Forbidden(#[from] peerchannel::error::MissingRight),
 }
 
 #[cfg(test)]

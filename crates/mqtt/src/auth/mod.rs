@@ -10,7 +10,7 @@ pub(crate) use self::acl::{Access, Acl, Client};
 pub(crate) use self::passwords::{PasswordHash, Passwords};
 pub(crate) use self::source::RetainSource;
 
-/// The index of a [`Policy`](crate::options::Policy) among those of a listener.
+/// The index of a [`Policy`](crate::policy::Policy) among those of a listener.
 pub(crate) type PolicyId = usize;
 
 /// How a client has proved who it is.

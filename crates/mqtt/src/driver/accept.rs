@@ -15,7 +15,7 @@ use super::tls::ClientChain;
 use super::{proxy, record_size, websocket};
 use crate::auth::PolicyId;
 use crate::codec::Fault;
-use crate::options::Scheme;
+use crate::endpoint::Scheme;
 
 /// Delay after a failed accept, which usually means that the process has no file descriptor left.
 const ACCEPT_RETRY: Duration = Duration::from_millis(10);

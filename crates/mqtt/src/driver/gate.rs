@@ -15,7 +15,8 @@ use super::tls::{ClientChain, Tls};
 use super::websocket::Origins;
 use crate::auth::{Acl, Login, Passwords, PolicyId};
 use crate::files;
-use crate::options::{Files, Policy, StartError};
+use crate::policy::{Files, Policy};
+use crate::start_error::StartError;
 
 /// Interval at which the files are checked. One is read once it is the same in two checks, so not while it is written.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

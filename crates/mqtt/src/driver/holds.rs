@@ -14,9 +14,6 @@ use super::shared::Shared;
 use crate::engine::{Hold, HoldIndex, Needs};
 use crate::message::unix_ms;
 
-/// Bytes that a store may hold beyond its rules, by default. It equals the limit of the retained messages.
-pub(crate) const HELD_BYTES_MAX: u64 = 256 << 20;
-
 /// Age of a held message from which it no longer makes the listener refuse messages. It allows for a reboot or an upgrade.
 const PATIENCE_MS: u64 = 3_600_000;
 

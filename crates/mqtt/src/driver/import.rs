@@ -20,8 +20,8 @@ use crate::files::invalid;
 use crate::message::{Position, RETAINED_KEY, unix_ms};
 use crate::mosquitto::MosquittoConf;
 use crate::mosquitto::database::{self, Database, SavedSession};
-use crate::options::StartError;
 use crate::record::{FlightRecord, IMPORTS_PREFIX, SessionRecord};
+use crate::start_error::StartError;
 use crate::topic::{self, OVERFLOW_CHANNEL};
 
 /// Bytes after which the import waits until they are stored. Each message counts [`MESSAGE_BYTES`] more.

@@ -43,15 +43,17 @@ use tokio::time::{sleep, timeout};
 pub(crate) use self::accept::{accept, serve};
 use self::feed::Feed;
 pub(crate) use self::gate::Gate;
-pub(crate) use self::holds::HELD_BYTES_MAX;
 use self::records::Records;
 pub(crate) use self::shared::Shared;
 pub(crate) use self::socket::Socket;
 use self::uplink::MeshUplink;
+use crate::endpoint::Endpoint;
 use crate::engine::{Engine, Setup};
 use crate::message::unix_ms;
-use crate::options::{BrokerOptions, Endpoint, Policy, StartError};
+use crate::options::BrokerOptions;
+use crate::policy::Policy;
 use crate::record::{ALL_RECORDS, CheckpointRecord, ListenerRecord};
+use crate::start_error::StartError;
 use crate::stats;
 
 /// How long a listener waits for the member list. A client that connects before the mesh is known would be told that it

@@ -8,7 +8,8 @@ use socket2::{Domain, Type};
 use tokio::net::TcpListener;
 
 use super::connection::Stream;
-use crate::options::{Endpoint, StartError};
+use crate::endpoint::Endpoint;
+use crate::start_error::StartError;
 
 /// Length of the queue of connections that wait to be accepted, as for other endpoints.
 const BACKLOG: i32 = 1024;

@@ -14,7 +14,8 @@ use rustls::{RootCertStore, ServerConfig};
 
 use super::version1::{Trust, Verifier};
 use crate::files::{invalid, read};
-use crate::options::{ClientCertificates, Policy, StartError};
+use crate::policy::{ClientCertificates, Policy};
+use crate::start_error::StartError;
 
 #[derive(Debug)]
 pub(super) struct Tls {
@@ -140,7 +141,7 @@ mod tests {
     use tokio_rustls::{TlsAcceptor, TlsConnector};
 
     use super::*;
-    use crate::options::Files;
+    use crate::policy::Files;
 
     /// Returns a file that OpenSSL 3.0 has made. All but `ca.crt` are of version 1, and are for `device.key`.
     fn fixture(name: &str) -> PathBuf {

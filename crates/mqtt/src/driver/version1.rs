@@ -19,7 +19,7 @@ use webpki::RawPublicKeyEntity;
 use x509_parser::prelude::{X509Certificate, X509Version};
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
-use crate::options::CertificateDates;
+use crate::policy::CertificateDates;
 
 /// What a certificate of version 1 is checked against.
 #[derive(Debug)]

@@ -8,7 +8,8 @@ use peerchannel::options::parse_address;
 use super::limits::{self, EmptyIds, ListenerLimits};
 use super::plugin::{Kind, Plugin};
 use super::{Objection, Value};
-use crate::options::{CertificateDates, ClientCertificates, Endpoint, Files, Policy, Scheme};
+use crate::endpoint::{Endpoint, Scheme};
+use crate::policy::{CertificateDates, ClientCertificates, Files, Policy};
 
 /// MQTT's registered port.
 const DEFAULT_PORT: u16 = 1883;

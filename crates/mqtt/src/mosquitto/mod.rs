@@ -19,9 +19,11 @@ mod tests;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use crate::endpoint::{Endpoint, Scheme};
 use crate::engine::MessageRules;
 use crate::limits::Limits;
-use crate::options::{Endpoint, Policy, Scheme, StartError};
+use crate::policy::Policy;
+use crate::start_error::StartError;
 
 /// The settings of a `mosquitto.conf`, for [`BrokerOptions::mosquitto_conf`](crate::BrokerOptions::mosquitto_conf).
 ///

@@ -9,7 +9,8 @@ use super::listener::{Addresses, Listener, Security};
 use super::plugin::{Plugins, Scope};
 use super::{MosquittoConf, Objection, Value, unsupported};
 use crate::files::{self, split_word};
-use crate::options::{Files, Policy, StartError};
+use crate::policy::{Files, Policy};
+use crate::start_error::StartError;
 
 /// The index of the listener that has no `listener` line. Each file's directives apply to it until such a line.
 const DEFAULT: usize = 0;

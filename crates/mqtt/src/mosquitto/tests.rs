@@ -5,7 +5,7 @@
 use std::fs;
 
 use super::*;
-use crate::options::ClientCertificates;
+use crate::policy::ClientCertificates;
 
 /// Reads a main file, in which `DIR` stands for the folder of the included ones.
 fn read_with(main: &str, included: &[(&str, &str)]) -> Result<MosquittoConf, String> {

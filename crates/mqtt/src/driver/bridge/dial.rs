@@ -18,7 +18,8 @@ use crate::driver::tls;
 use crate::driver::version1::Trust;
 use crate::files::invalid;
 use crate::mosquitto::bridge::{BridgeConf, TlsConf};
-use crate::options::{Dialer, StartError};
+use crate::options::Dialer;
+use crate::start_error::StartError;
 
 /// Checks that a bridge's certificates can be read.
 pub(crate) async fn check(conf: &BridgeConf) -> Result<(), StartError> {
