@@ -1,5 +1,6 @@
 //! Application messages, and the headers that carry their MQTT properties through the mesh.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -13,7 +14,6 @@ use peerchannel::error::HeaderError;
 use peerchannel::membership::Epoch;
 
 use crate::auth::RetainSource;
-use crate::order::Predecessor;
 use crate::record::ClientKey;
 use crate::topic::{self, OVERFLOW_CHANNEL};
 
@@ -164,6 +164,34 @@ pub(crate) fn qos_header(qos: QoS) -> Headers {
     let mut headers = Headers::new();
     headers.append(QOS, ["0", "1", "2"][qos as usize]).expect("a short header is valid");
     headers
+}
+
+/// The message that a client has published before another one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Predecessor {
+    pub(crate) id: Position,
+    /// The listener's epoch. A rejoin gives the messages in flight other positions, so `id` is void in a later one.
+    pub(crate) epoch: u64,
+    /// The time between the two messages.
+    pub(crate) age_ms: u64,
+}
+
+impl Predecessor {
+    /// Parses the value of a header. Further fields are left for later releases.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let mut fields = text.strip_prefix("after ")?.split(' ');
+        let epoch = fields.next()?.parse().ok()?;
+        let series = u64::from_str_radix(fields.next()?, 16).ok()?;
+        let number = fields.next()?.parse().ok()?;
+        let age_ms = fields.next()?.parse().ok()?;
+        Some(Self { id: Position { series, number }, epoch, age_ms })
+    }
+}
+
+impl fmt::Display for Predecessor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "after {} {:016x} {} {}", self.epoch, self.id.series, self.id.number, self.age_ms)
+    }
 }
 
 /// Names a message's predecessor in its last header, unless the client's properties leave no room.
@@ -388,5 +416,16 @@ mod tests {
     fn header_cannot_name_the_topic_of_another_channel() {
         assert_eq!(&*through_mesh(&packet("admin/cmd"), "public").unwrap().topic, "public");
         assert!(through_mesh(&packet("a"), "c++").is_none());
+    }
+
+    #[test]
+    fn predecessor_header_has_a_fixed_format() {
+        let predecessor = Predecessor { id: Position { series: 0xabc, number: 17 }, epoch: 3, age_ms: 250 };
+        assert_eq!(predecessor.to_string(), "after 3 0000000000000abc 17 250");
+        assert_eq!(Predecessor::parse("after 3 0000000000000abc 17 250"), Some(predecessor));
+        assert_eq!(Predecessor::parse("after 3 abc 17 250 more"), Some(predecessor));
+        for invalid in ["", "17", "after 3 abc 17", "after 3 xyz 17 250", "after 3 abc -1 250"] {
+            assert_eq!(Predecessor::parse(invalid), None, "{invalid:?}");
+        }
     }
 }

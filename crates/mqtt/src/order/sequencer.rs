@@ -8,9 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use peerchannel::NodeId;
 
-use super::Predecessor;
 use super::recent::Recent;
-use crate::message::{Message, Position};
+use crate::message::{Message, Position, Predecessor};
 
 /// How long a publisher's messages are held after the last one has arrived. It may have failed, and its clients'
 /// messages through another listener must not get far ahead.
