@@ -14,7 +14,8 @@ use crate::codec::{Frame, Version};
 use crate::engine::{
     Accepted, ConnectionId, Engine, Flow, Liveness, Now, Placement, Rejection, Setup, Uplink, Written,
 };
-use crate::message::{Exchange, Message, Position, Publication, hash};
+use crate::hash::hash;
+use crate::message::{Exchange, Message, Position, Publication};
 use crate::record::{CheckpointRecord, Key, ListenerRecord, Run};
 
 const TOPICS: [&str; 4] = ["a", "a/b", "$x", "/"];

@@ -37,6 +37,7 @@ mod status;
 
 mod codec;
 mod files;
+mod hash;
 mod limits;
 mod message;
 mod order;

@@ -14,7 +14,8 @@ use peerchannel::error::HeaderError;
 use peerchannel::membership::Epoch;
 
 use crate::auth::RetainSource;
-use crate::record::ClientKey;
+use crate::hash::hash;
+use crate::record::{ClientKey, MessageId};
 use crate::topic::{self, OVERFLOW_CHANNEL};
 
 /// The key of a channel's retained message.
@@ -58,30 +59,8 @@ pub(crate) fn series(node: NodeId, epoch: Epoch, channel: &str) -> u64 {
     hash(&[node.as_bytes(), &epoch.get().to_be_bytes(), channel.as_bytes()])
 }
 
-pub(crate) fn hash(parts: &[&[u8]]) -> u64 {
-    let mut hasher = blake3::Hasher::new();
-    parts.iter().for_each(|part| _ = hasher.update(part));
-    let hash = hasher.finalize();
-    u64::from_be_bytes(std::array::from_fn(|index| hash.as_bytes()[index]))
-}
-
 pub(crate) fn unix_ms(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX)
-}
-
-/// What the copies of a retried message have in common: the hash of its topic and id, and roughly the time.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub(crate) struct MessageId {
-    #[prost(fixed64, tag = "1")]
-    pub(crate) hash: u64,
-    #[prost(uint64, tag = "2")]
-    pub(crate) published_ms: u64,
-}
-
-impl MessageId {
-    pub(crate) fn new(topic: &str, id: &str, published_ms: u64) -> Self {
-        Self { hash: hash(&[topic.as_bytes(), &[0], id.as_bytes()]), published_ms }
-    }
 }
 
 /// A client, and the packet identifier of a QoS 2 message from it.

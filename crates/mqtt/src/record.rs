@@ -5,6 +5,7 @@ use data_encoding::HEXLOWER;
 use mqtt_proto::v5::{Packet, Publish};
 
 use crate::codec::{Frame, Version};
+use crate::hash::hash;
 
 /// The channel of the listeners' own records, which dashboards read too.
 pub(crate) const LISTENERS_CHANNEL: &str = "$mqtt/listeners";
@@ -212,7 +213,22 @@ pub(crate) struct ProgressRecord {
     pub(crate) flights: Vec<FlightRecord>,
     /// The ids of the newest acknowledged messages that have one.
     #[prost(message, repeated, tag = "6")]
-    pub(crate) message_ids: Vec<crate::message::MessageId>,
+    pub(crate) message_ids: Vec<MessageId>,
+}
+
+/// What the copies of a retried message have in common: the hash of its topic and id, and roughly the time.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct MessageId {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) hash: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) published_ms: u64,
+}
+
+impl MessageId {
+    pub(crate) fn new(topic: &str, id: &str, published_ms: u64) -> Self {
+        Self { hash: hash(&[topic.as_bytes(), &[0], id.as_bytes()]), published_ms }
+    }
 }
 
 /// A QoS 2 message to the client that is beyond the acknowledged position of its stream.

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::shared::Shared;
 use crate::engine::{Placement, Rejection};
+use crate::hash::hash;
 use crate::message::{self, Position};
 use crate::topic::{self, OVERFLOW_CHANNEL};
 
@@ -114,7 +115,7 @@ impl Targets {
 
     /// Records that a topic's own channel is in use, unless it has none yet and may not get one.
     fn admit(&mut self, topic: &str, placement: Placement) -> Result<(), Rejection> {
-        let hash = message::hash(&[topic.as_bytes()]);
+        let hash = hash(&[topic.as_bytes()]);
         if !self.own.contains_key(&hash) {
             let used = self.own.len();
             if placement == Placement::Usual && used >= USUAL_CHANNELS_MAX.min(self.own_max) {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::context::Context;
-use crate::message::hash;
+use crate::hash::hash;
 use crate::record::{CheckpointRecord, Key, Run};
 
 /// Number of recent checkpoints that a lagging session can move to.

@@ -7,7 +7,8 @@ use std::collections::VecDeque;
 
 use peerchannel::channel::MESSAGE_ID_WINDOW;
 
-use crate::message::{MessageId, Position};
+use crate::message::Position;
+use crate::record::MessageId;
 
 /// Number of ids that a session remembers (a guess at ten times the messages in flight at a crash).
 const IDS_MAX: usize = 256;

@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use peerchannel::channel::{ChannelName, Headers};
 
 use super::router::Router;
-use crate::message::{self, hash};
+use crate::hash::hash;
+use crate::message;
 use crate::record::LISTENERS_CHANNEL;
 use crate::topic;
 

@@ -10,7 +10,7 @@ use mqtt_proto::TopicName;
 use mqtt_proto::v5::Publish;
 
 use super::retained::Retained;
-use crate::message::hash;
+use crate::hash::hash;
 use crate::record::ListenerRecord;
 use crate::topic;
 

@@ -17,9 +17,9 @@ use super::ids::SessionId;
 use super::retained::Retained;
 use super::sessions::{DueWill, Sessions};
 use crate::auth::RetainSource;
-use crate::message::{Exchange, Message, MessageId, Position, Publication};
+use crate::message::{Exchange, Message, Position, Publication};
 use crate::order::LastMessages;
-use crate::record::{ClientKey, Key};
+use crate::record::{ClientKey, Key, MessageId};
 use crate::topic::{TOPIC_MAX, covers};
 
 /// The only topics of `$SYS` that clients may write. A Mosquitto bridge reports there whether it is connected.

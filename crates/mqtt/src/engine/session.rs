@@ -15,7 +15,8 @@ use super::outbound::Outbound;
 use super::progress::SessionPosition;
 use super::retries::Retries;
 use crate::auth::{Client, Login, PolicyId};
-use crate::message::{Message, Position, Replayed, hash};
+use crate::hash::hash;
+use crate::message::{Message, Position, Replayed};
 use crate::record::{ClientKey, Key, Owner, SessionRecord, SubscriptionRecord, WillRecord};
 use crate::topic;
 
