@@ -8,9 +8,10 @@ use mqtt_proto::v5::DisconnectReasonCode;
 use tokio::time::{Instant, sleep};
 use tokio_rustls::TlsAcceptor;
 
-use super::connection::{self, Registration, Stream};
+use super::connection::{self, Registration};
 use super::shared::Shared;
 use super::socket::Socket;
+use super::stream::Stream;
 use super::tls::ClientChain;
 use super::{proxy, record_size, websocket};
 use crate::auth::PolicyId;

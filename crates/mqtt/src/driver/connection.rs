@@ -16,6 +16,7 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::gate::Gate;
 use super::shared::{DrainRequest, Shared};
+use super::stream::Stream;
 use crate::auth::PolicyId;
 use crate::engine::{ConnectionId, Engine, Flow};
 use crate::limits::Limits;
@@ -42,10 +43,6 @@ const HANDOVER_POLL: Duration = Duration::from_millis(5);
 /// How long a client that connects again waits until the input of its previous connection is handled. That one may be
 /// paused, or belong to another device that never stops sending.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(2);
-
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// A connection's place in the engine, which it gives up when it is dropped.
 pub(super) struct Registration {

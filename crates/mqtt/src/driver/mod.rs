@@ -13,6 +13,7 @@ mod gate;
 mod proxy;
 mod record_size;
 mod socket;
+mod stream;
 mod tls;
 mod version1;
 mod websocket;

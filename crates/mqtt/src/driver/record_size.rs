@@ -8,7 +8,7 @@ use std::io::{self, Cursor};
 use bytes::Buf as _;
 use tokio::io::AsyncReadExt;
 
-use super::connection::Stream;
+use super::stream::Stream;
 
 const RECORD_HEADER: usize = 5;
 const HANDSHAKE: u8 = 22;

@@ -7,7 +7,7 @@ use peerchannel::options::bind_tcp;
 use socket2::{Domain, Type};
 use tokio::net::TcpListener;
 
-use super::connection::Stream;
+use super::stream::Stream;
 use crate::endpoint::Endpoint;
 use crate::start_error::StartError;
 

@@ -10,7 +10,7 @@ use peerchannel::options::UpgradeRequest;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_websockets::{Limits, Message, ServerBuilder, WebSocketStream};
 
-use super::connection::Stream;
+use super::stream::Stream;
 
 /// Size of the buffer for the upgrade request, which the connection keeps. Larger reads bypass it.
 const HEAD_BUFFER: usize = 256;

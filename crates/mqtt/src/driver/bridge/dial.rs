@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 use tokio_rustls::TlsConnector;
 
 use super::verifier::{BrokerVerifier, is_wrong_name};
-use crate::driver::connection::Stream;
+use crate::driver::stream::Stream;
 use crate::driver::tls;
 use crate::driver::version1::Trust;
 use crate::files::invalid;

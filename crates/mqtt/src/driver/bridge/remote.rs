@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::wire::Wire;
 use crate::codec::{self, Frame, Version};
-use crate::driver::connection::Stream;
+use crate::driver::stream::Stream;
 use crate::mosquitto::bridge::BridgeConf;
 
 /// Maximum size of a CONNACK in bytes.

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 
-use crate::driver::connection::Stream;
+use crate::driver::stream::Stream;
 
 /// Bytes per read.
 const READ_BYTES: usize = 16 << 10;
