@@ -4,32 +4,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerchannel::channel::{Channels, IncompleteReason};
-use peerchannel::error::{HistoryError, Left};
+use peerchannel::error::HistoryError;
 use peerchannel::membership::Epoch;
-use peerchannel::security::{Right, Rights};
-use peerchannel::{Cursor, History, Incoming, Mesh, Subscription};
+use peerchannel::{Cursor, History, Incoming, Subscription};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::LOAD_TIMEOUT;
 use super::rebase::{Overlap, lacks_archive};
 use super::records::Relisting;
 use super::shared::Shared;
-use super::uplink::MeshUplink;
+use super::subscriptions::{BATCH_MAX, is_archived, reads_all_topics, reads_topics, report, subscribe};
 use super::values::Values;
 use crate::engine::{Engine, SessionId};
-use crate::message::{self, Message, Position, RETAINED_KEY};
+use crate::message::{self, Message, Position};
 use crate::order::{Arrival, Sequencer};
-use crate::record::EMPTY_CHANNEL;
 
 /// Interval between checkpoints. After a crash, a client can get again what it has acknowledged in this time.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Bytes per second of checkpoints. Larger cursors are saved less often.
 const CHECKPOINT_RATE: usize = 64 << 10;
-
-/// Maximum number of items for one call of the engine.
-pub(super) const BATCH_MAX: usize = 256;
 
 /// Interval at which a congested session is checked.
 const CONGESTION_POLL: Duration = Duration::from_millis(1);
@@ -62,44 +56,6 @@ struct EarlyCursor {
     cursor: Option<Cursor>,
     ticket: u64,
     taken_ms: u64,
-}
-
-/// Subscribes to the channels of all topics.
-pub(super) async fn subscribe(mesh: &Mesh, history: History) -> Result<Subscription, HistoryError> {
-    topics(mesh).ok_or(Left)?.history_with_echo(history).await
-}
-
-/// Subscribes to the topics that this listener may read. One that may only publish gets a subscription without messages.
-pub(super) fn topics(mesh: &Mesh) -> Option<Subscription> {
-    let pattern = if reads_topics(mesh.rights()) { "#" } else { EMPTY_CHANNEL };
-    // A client that has the retained message which a write first lost to would otherwise keep it.
-    Some(mesh.subscribe_matching(pattern).ok()?.lossless().with_republished(|copy| copy.key == RETAINED_KEY))
-}
-
-fn reads_topics(rights: &Rights) -> bool {
-    "#".parse().is_ok_and(|all| rights.check_read(&Channels::Matching(all)).is_ok())
-}
-
-fn reads_all_topics(rights: &Rights) -> bool {
-    "#".parse().is_ok_and(|all| rights.holds(&Right::Read(all)))
-}
-
-/// Returns whether the mesh has an archive of any topic, or expects one to return.
-pub(super) fn is_archived(mesh: &Mesh) -> bool {
-    "#".parse().is_ok_and(|all| mesh.has_archive_for(&Channels::Matching(all)))
-}
-
-/// Counts and logs a loss report.
-pub(super) fn report(engine: &mut Engine<MeshUplink>, loss: &Incoming) {
-    let count = match loss {
-        Incoming::Gap(gap) => gap.count(),
-        Incoming::Lagged(count) => *count,
-        Incoming::Incomplete(report) if report.reason == IncompleteReason::KeyMissing => {
-            return tracing::warn!("MQTT clients get no messages from the mesh: {report}");
-        }
-        _ => 1,
-    };
-    engine.on_loss(count, loss);
 }
 
 impl Feed {

@@ -5,6 +5,7 @@
 
 mod channels;
 mod shared;
+mod subscriptions;
 mod uplink;
 
 mod accept;

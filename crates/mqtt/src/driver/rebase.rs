@@ -11,6 +11,8 @@ use peerchannel::membership::Epoch;
 use peerchannel::{Cursor, Incoming, Mesh, NodeId};
 use tokio::sync::watch;
 
+use super::subscriptions::is_archived;
+
 /// The start time of the listener's cursor, and the replays' requests for an earlier one.
 pub(super) struct StartTime {
     since_ms: watch::Sender<u64>,
@@ -66,5 +68,5 @@ impl Overlap {
 /// Returns whether an item reports that a history is incomplete for lack of an archive that may return.
 pub(super) fn lacks_archive(mesh: &Mesh, item: &Incoming) -> bool {
     matches!(item, Incoming::Incomplete(report) if report.reason == IncompleteReason::HistoryUnanswered)
-        && super::feed::is_archived(mesh)
+        && is_archived(mesh)
 }

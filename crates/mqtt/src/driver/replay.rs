@@ -8,9 +8,9 @@ use peerchannel::{Cursor, History, Incoming, Mesh, Subscription};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::feed::{self, BATCH_MAX};
 use super::rebase;
 use super::shared::Shared;
+use super::subscriptions::{self, BATCH_MAX};
 use crate::engine::{Engine, Replay, Search};
 use crate::message::Message;
 use crate::order::Window;
@@ -181,7 +181,7 @@ fn convert(shared: &Shared, replay: &Replay, item: &Incoming, lacks_archive: &mu
     }
     *lacks_archive |= rebase::lacks_archive(shared.mesh(), item);
     if is_loss(shared, replay, item) {
-        shared.with(|engine| feed::report(engine, item));
+        shared.with(|engine| subscriptions::report(engine, item));
     }
     None
 }
@@ -201,7 +201,7 @@ async fn open(
     is_wanted: impl Fn(&ChannelName) -> bool + Clone + Send + Sync + 'static,
 ) -> Option<Subscription> {
     let subscribe = async |history, grace| {
-        feed::topics(mesh)?.selective_history(history, grace, is_wanted.clone()).await.ok()
+        subscriptions::topics(mesh)?.selective_history(history, grace, is_wanted.clone()).await.ok()
     };
     if let Ok(cursor) = Cursor::from_bytes(&checkpoint.cursor)
         && let Some(history) = subscribe(History::From(cursor), is_hasty.then_some(HASTY_GRACE)).await

@@ -11,8 +11,8 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::feed;
 use super::shared::{Shared, lock};
+use super::subscriptions;
 use crate::engine::ShareChange;
 use crate::message::{Message, Received, unix_ms};
 use crate::topic;
@@ -130,7 +130,7 @@ async fn consume(shared: &Shared, filter: &TopicFilter, consumer: &mut Consumer)
                     None => job.ack(),
                 }
             }
-            ConsumerEvent::Loss(loss) => shared.with(|engine| feed::report(engine, &loss)),
+            ConsumerEvent::Loss(loss) => shared.with(|engine| subscriptions::report(engine, &loss)),
             event => tracing::warn!(filter = ?&**filter, "{event}"),
         }
     }

@@ -11,8 +11,8 @@ use peerchannel::error::{HistoryError, Left};
 use peerchannel::{History, Incoming, Mesh, Subscription};
 use tokio::time::timeout;
 
-use super::feed::{self, BATCH_MAX};
 use super::shared::Shared;
+use super::subscriptions::{self, BATCH_MAX};
 use crate::message::{Message, RETAINED_KEY, unix_ms};
 
 /// How long a starting listener waits for the next value. The first one of a long listing can take minutes on a slow line.
@@ -33,8 +33,10 @@ pub(super) struct Values {
 
 impl Values {
     pub(super) async fn open(mesh: &Mesh) -> Result<Self, HistoryError> {
-        let latest =
-            feed::topics(mesh).ok_or(Left)?.selective_history(History::Latest, Some(GRACE), |_| true).await?;
+        let latest = subscriptions::topics(mesh)
+            .ok_or(Left)?
+            .selective_history(History::Latest, Some(GRACE), |_| true)
+            .await?;
         Ok(Self { latest, listing: None, changes: Vec::new() })
     }
 
@@ -54,7 +56,7 @@ impl Values {
 
     /// Starts to list the values again.
     pub(super) async fn relist(&mut self, mesh: &Mesh) -> Result<(), HistoryError> {
-        self.listing = Some(feed::subscribe(mesh, History::Latest).await?);
+        self.listing = Some(subscriptions::subscribe(mesh, History::Latest).await?);
         Ok(())
     }
 
