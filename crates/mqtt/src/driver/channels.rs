@@ -1,18 +1,14 @@
-//! The channels that this listener publishes in, and the task that renews its node's epoch to free them.
+//! The channels that this listener publishes in.
 //!
 //! A node may use a limited number of channels in one epoch. Once many are used, new topics share the overflow channel
 //! if they can. When none is left, or most are unused, the node rejoins the mesh in a new epoch.
 
 use std::collections::HashMap;
-use std::sync::Arc;
-use std::time::Duration;
 
 use mqtt_proto::TopicName;
 use peerchannel::membership::Epoch;
 use peerchannel::{Channel, Mesh};
-use tokio::time::{Instant, sleep, timeout};
 
-use super::shared::Shared;
 use crate::engine::{Placement, Rejection};
 use crate::hash::hash;
 use crate::message::{self, Position};
@@ -25,21 +21,8 @@ const USUAL_CHANNELS_MAX: usize = 16_384;
 /// The part of the node's channels, as a divisor, that is left for records and consumer groups.
 const RESERVED_SHARE: usize = 16;
 
-/// Interval at which the node's limit is read. It changes when a member of an earlier release comes or goes.
-const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
-
 /// Number of topics whose channels are cached.
 const RECENT_MAX: usize = 3072;
-
-/// Time without a message after which a channel counts as unused.
-const UNUSED_AFTER: Duration = Duration::from_hours(1);
-
-/// Minimum interval between renewals in a mesh. Other members track two epochs' worth of streams, and forget those of
-/// an ended epoch after 2 minutes.
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(150);
-
-/// The longest wait for the confirmation of earlier messages, and then for the new epoch.
-const RENEWAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) struct Targets {
     mesh: Mesh,
@@ -137,14 +120,14 @@ impl Targets {
     }
 
     /// Sets the limit, and returns whether it is exceeded, or keeps a topic waiting.
-    fn review(&mut self, own_max: usize) -> bool {
+    pub(super) fn review(&mut self, own_max: usize) -> bool {
         self.own_max = own_max;
         let is_exhausted = std::mem::take(&mut self.is_exhausted);
         self.own.len() + usize::from(is_exhausted) > own_max
     }
 
     /// Returns whether new topics overflow although most channels were unused since the last call.
-    fn sweep(&mut self) -> bool {
+    pub(super) fn sweep(&mut self) -> bool {
         self.recent.clear();
         let mut in_use = 0;
         for is_in_use in self.own.values_mut() {
@@ -152,49 +135,24 @@ impl Targets {
         }
         self.own.len() >= USUAL_CHANNELS_MAX && in_use < USUAL_CHANNELS_MAX / 2
     }
-}
 
-pub(super) async fn run(shared: Arc<Shared>) {
-    let mut sweep_at = Instant::now() + UNUSED_AFTER;
-    let mut earliest = Instant::now();
-    loop {
-        sleep(REVIEW_INTERVAL).await;
-        let now = Instant::now();
-        let is_sweep_due = now >= sweep_at;
-        if is_sweep_due {
-            sweep_at = now + UNUSED_AFTER;
-        }
-        let own_max = own_max(shared.mesh());
-        let is_due = shared.with(|engine| {
-            let targets = engine.uplink().targets();
-            targets.review(own_max) || (is_sweep_due && targets.sweep())
-        });
-        if is_due && (now >= earliest || !shared.mesh().is_online()) {
-            renew(&shared).await;
-            earliest = Instant::now() + RENEWAL_INTERVAL;
-            sweep_at = Instant::now() + UNUSED_AFTER;
-        }
+    /// Selects no channel until [`resume`](Self::resume), while the epoch is renewed.
+    pub(super) const fn pause(&mut self) {
+        self.is_renewing = true;
+    }
+
+    pub(super) const fn resume(&mut self) {
+        self.is_renewing = false;
+    }
+
+    /// Forgets the channels of an epoch that has ended.
+    pub(super) fn clear(&mut self) {
+        self.own = HashMap::new();
+        self.recent.clear();
     }
 }
 
-fn own_max(mesh: &Mesh) -> usize {
+pub(super) fn own_max(mesh: &Mesh) -> usize {
     let channels_max = mesh.channels_max();
     channels_max - channels_max / RESERVED_SHARE
-}
-
-/// Pauses publishing meanwhile, because the mesh would give a message in flight another position than sessions know.
-async fn renew(shared: &Shared) {
-    shared.with(|engine| engine.uplink().targets().is_renewing = true);
-    let _ = timeout(RENEWAL_TIMEOUT, super::commit::flush(shared)).await;
-    let renewed = timeout(RENEWAL_TIMEOUT, shared.mesh().renew_epoch()).await;
-    shared.with(|engine| {
-        engine.uplink().targets().is_renewing = false;
-        if let Ok(Ok(epoch)) = renewed {
-            tracing::info!("the MQTT listener has rejoined the mesh, to publish in new channels");
-            engine.uplink().targets().own = HashMap::new();
-            engine.uplink().targets().recent.clear();
-            engine.status().set_epoch(epoch.get());
-            engine.announce();
-        }
-    });
 }

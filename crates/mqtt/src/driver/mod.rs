@@ -24,6 +24,7 @@ mod feed;
 mod holds;
 mod rebase;
 mod records;
+mod renewal;
 mod replay;
 mod shares;
 mod values;
@@ -132,7 +133,7 @@ pub(crate) async fn start(
     tasks.spawn(replay::run(shared.clone()));
     tasks.spawn(shares::run(shared.clone()));
     tasks.spawn(tick(shared.clone()));
-    tasks.spawn(channels::run(shared.clone()));
+    tasks.spawn(renewal::run(shared.clone()));
     tasks.spawn(holds::start(shared.clone(), options.held_bytes_max));
     if let Some(path) = &options.conf.database {
         Box::pin(import::run(&shared, path, &options.conf)).await?;
