@@ -2,24 +2,20 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use mqtt_proto::v5::ConnectReasonCode;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 
-use super::shared::Shared;
 use super::tls::{ClientChain, Tls};
 use super::websocket::Origins;
 use crate::auth::{Acl, Login, Passwords, PolicyId};
+use crate::engine::{Engine, Uplink};
 use crate::files;
 use crate::policy::{Files, Policy};
 use crate::start_error::StartError;
-
-/// Interval at which the files are checked. One is read once it is the same in two checks, so not while it is written.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Maximum number of passwords that are hashed at a time, so that wrong guesses cannot take all cores.
 const HASHES_MAX: usize = 2;
@@ -43,16 +39,16 @@ pub(crate) struct Gate {
 
 /// A group of files that is reloaded together.
 #[derive(Debug, Clone, Copy)]
-enum Setting {
+pub(super) enum Setting {
     Passwords,
     Acl,
     Tls,
 }
 
 impl Setting {
-    const ALL: [Self; 3] = [Self::Passwords, Self::Acl, Self::Tls];
+    pub(super) const ALL: [Self; 3] = [Self::Passwords, Self::Acl, Self::Tls];
 
-    fn paths(self, files: &Files) -> Vec<&PathBuf> {
+    pub(super) fn paths(self, files: &Files) -> Vec<&PathBuf> {
         match self {
             Self::Passwords => files.passwords.iter().collect(),
             Self::Acl => files.acl.iter().collect(),
@@ -66,7 +62,7 @@ impl Setting {
         }
     }
 
-    fn stamps(self, files: &Files) -> Stamps {
+    pub(super) fn stamps(self, files: &Files) -> Stamps {
         let stamp = |path: &PathBuf| path.metadata().ok().map(|file| (file.len(), file.modified().ok()));
         self.paths(files).into_iter().map(stamp).collect()
     }
@@ -98,12 +94,12 @@ impl Gate {
         spawn_blocking(load).await.map_err(|_| StartError::Left)?
     }
 
-    fn has_files(&self) -> bool {
+    pub(super) fn has_files(&self) -> bool {
         Setting::ALL.iter().any(|setting| !setting.paths(&self.policy.files).is_empty())
     }
 
     /// Reads the files of a setting, which blocks. After an error, the setting is unchanged.
-    fn read(&self, setting: Setting) -> Result<(), StartError> {
+    pub(super) fn read(&self, setting: Setting) -> Result<(), StartError> {
         match setting {
             Setting::Passwords => {
                 let Some(path) = &self.policy.files.passwords else { return Ok(()) };
@@ -120,14 +116,12 @@ impl Gate {
     }
 
     /// Applies the current files to the sessions.
-    pub(super) fn apply(&self, shared: &Shared) {
+    pub(super) fn apply(&self, engine: &mut Engine<impl Uplink>) {
         let acl = self.acl.borrow().clone();
-        shared.with(|engine| {
-            if let Some(acl) = acl {
-                engine.set_acl(self.id, acl);
-            }
-            engine.check_logins(self.id, |login| self.is_current(login));
-        });
+        if let Some(acl) = acl {
+            engine.set_acl(self.id, acl);
+        }
+        engine.check_logins(self.id, |login| self.is_current(login));
     }
 
     /// Checks a client's credentials. `certified` is the name in its certificate.
@@ -194,33 +188,9 @@ impl Gate {
     pub(super) const fn policy(&self) -> &Policy {
         &self.policy
     }
-}
 
-/// Reads the files again whenever they have changed.
-pub(super) async fn reload(shared: Arc<Shared>, policy: PolicyId) {
-    // For each setting, the files as they were last read, and at the last check.
-    let mut known = shared.gate(policy).stamps.clone().map(|stamps| (stamps.clone(), stamps));
-    while shared.gate(policy).has_files() {
-        sleep(CHECK_INTERVAL).await;
-        let shared = shared.clone();
-        let check = move || {
-            let gate = shared.gate(policy);
-            for (setting, (read, seen)) in Setting::ALL.into_iter().zip(&mut known) {
-                let stamps = setting.stamps(&gate.policy.files);
-                if std::mem::replace(seen, stamps.clone()) == stamps
-                    && std::mem::replace(read, stamps.clone()) != stamps
-                {
-                    match gate.read(setting) {
-                        Ok(()) => tracing::info!(files = ?setting.paths(&gate.policy.files), "reloaded"),
-                        Err(error) => tracing::warn!("{error}; the previous contents still apply"),
-                    }
-                    gate.apply(&shared);
-                }
-            }
-            known
-        };
-        let Ok(checked) = spawn_blocking(check).await else { return };
-        known = checked;
+    pub(super) const fn first_stamps(&self) -> &[Stamps; 3] {
+        &self.stamps
     }
 }
 

@@ -13,6 +13,7 @@ mod connection;
 mod gate;
 mod proxy;
 mod record_size;
+mod reload;
 mod socket;
 mod stream;
 mod tls;
@@ -121,8 +122,8 @@ pub(crate) async fn start(
     let shared =
         Arc::new(Shared::new(mesh, Engine::new(setup, MeshUplink::new(mesh, options.copies)), gates));
     for policy in policies {
-        shared.gate(policy).apply(&shared);
-        tasks.spawn(gate::reload(shared.clone(), policy));
+        shared.with(|engine| shared.gate(policy).apply(engine));
+        tasks.spawn(reload::run(shared.clone(), policy));
     }
     let _ = timeout(LOAD_TIMEOUT, records.load(&shared)).await;
     let mut feed = Feed::open(&shared).await.map_err(|_| StartError::Left)?;
