@@ -4,6 +4,8 @@
 //! endpoint, bridge, shared subscription and running replay, and a fixed number of others.
 
 mod channels;
+mod lock;
+mod share_requests;
 mod shared;
 mod subscriptions;
 mod uplink;

@@ -1,7 +1,7 @@
 //! The engine behind its lock, and the execution of its effects.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::task::Waker;
 
 use mqtt_proto::TopicFilter;
@@ -12,8 +12,9 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::gate::Gate;
+use super::lock::lock;
 use super::rebase::StartTime;
-use super::shares::Requests;
+use super::share_requests::Requests;
 use super::uplink::MeshUplink;
 use crate::auth::PolicyId;
 use crate::engine::{ConnectionId, Effect, Engine, JobId, Now};
@@ -198,9 +199,4 @@ impl Shared {
     pub(super) fn gate(&self, policy: PolicyId) -> &Gate {
         &self.gates[policy]
     }
-}
-
-/// A panic in one connection's task must not stop the others.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,19 +1,18 @@
 //! The tasks that run a worker of a consumer group for each shared subscription with a connected member.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mqtt_proto::TopicFilter;
 use peerchannel::Mesh;
 use peerchannel_work::{Consumer, ConsumerEvent, Group, Start};
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::shared::{Shared, lock};
+use super::share_requests::Wanted;
+use super::shared::Shared;
 use super::subscriptions;
-use crate::engine::ShareChange;
 use crate::message::{Message, Received, unix_ms};
 use crate::topic;
 
@@ -26,62 +25,12 @@ const BACKOFF: Duration = Duration::from_millis(50);
 /// How long a stopping worker waits for clients that have unsubscribed to acknowledge their jobs.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What the engine wants of one shared subscription.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Wanted {
-    resets: u64,
-    /// Where a group without progress starts, or `None` if no worker should run.
-    since_ms: Option<u64>,
-}
-
-/// The engine's requests to the tasks.
-#[derive(Default)]
-pub(super) struct Requests {
-    table: Mutex<Table>,
-    added: Notify,
-}
-
-#[derive(Default)]
-struct Table {
-    /// The subscriptions that have a task.
-    wanted: BTreeMap<TopicFilter, watch::Sender<Wanted>>,
-    /// Those whose task has yet to be spawned.
-    new: Vec<(TopicFilter, watch::Receiver<Wanted>)>,
-}
-
-impl Requests {
-    pub(super) fn push(&self, filter: TopicFilter, change: ShareChange) {
-        let Table { wanted, new } = &mut *lock(&self.table);
-        let wanted = wanted.entry(filter).or_insert_with_key(|filter| {
-            let (sender, receiver) = watch::channel(Wanted::default());
-            new.push((filter.clone(), receiver));
-            self.added.notify_one();
-            sender
-        });
-        wanted.send_modify(|wanted| match change {
-            ShareChange::Reset => wanted.resets += 1,
-            ShareChange::Run { since_ms } => wanted.since_ms = Some(since_ms),
-            ShareChange::Pause => wanted.since_ms = None,
-        });
-    }
-
-    /// Removes a subscription unless it has changed since `wanted` was read. Returns whether it did.
-    fn retire(&self, filter: &TopicFilter, wanted: &watch::Receiver<Wanted>) -> bool {
-        let mut table = lock(&self.table);
-        !wanted.has_changed().unwrap_or(false) && table.wanted.remove(filter).is_some()
-    }
-
-    pub(super) fn is_idle(&self) -> bool {
-        lock(&self.table).wanted.is_empty()
-    }
-}
-
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut tasks = JoinSet::new();
     loop {
-        shared.shares.added.notified().await;
+        let new = shared.shares.take_new().await;
         while tasks.try_join_next().is_some() {}
-        for (filter, wanted) in std::mem::take(&mut lock(&shared.shares.table).new) {
+        for (filter, wanted) in new {
             tasks.spawn(follow(shared.clone(), filter, wanted));
         }
     }
