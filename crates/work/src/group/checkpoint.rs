@@ -6,7 +6,7 @@ use bytes::Bytes;
 use peerchannel::{Cursor, NodeId};
 use prost::Message;
 
-use super::frames::WirePosition;
+use super::position::WirePosition;
 
 /// The format version that this release writes, and the highest that it reads.
 const VERSION: u32 = 1;

@@ -7,8 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::checkpoint::Place;
-use super::frames::WirePosition;
-use super::position::Position;
+use super::position::{Position, WirePosition};
 
 /// The key whose value, whatever it is, pauses the group.
 pub(super) const PAUSE_KEY: &str = "pause";

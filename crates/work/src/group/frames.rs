@@ -8,7 +8,7 @@ use peerchannel::channel::{DUE_HEADER, Headers};
 use prost::{Enumeration, Oneof};
 
 use super::checkpoint::FinishedId;
-use super::position::{Position, id_hash, millis, unix_ms};
+use super::position::{Position, WirePosition, id_hash, millis, unix_ms};
 
 /// Maximum length of a failure's reason in bytes. It leaves room in a dead letter's headers.
 const REASON_MAX: usize = 512;
@@ -46,29 +46,6 @@ pub(super) enum Frame {
     /// To a worker: the group is paused.
     #[prost(bool, tag = "8")]
     Paused(bool),
-}
-
-/// A [`Position`] on the wire.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub(super) struct WirePosition {
-    #[prost(fixed64, tag = "1")]
-    stream_high: u64,
-    #[prost(fixed64, tag = "2")]
-    stream_low: u64,
-    #[prost(uint64, tag = "3")]
-    sequence: u64,
-}
-
-impl From<Position> for WirePosition {
-    fn from(Position { stream: (stream_high, stream_low), sequence }: Position) -> Self {
-        Self { stream_high, stream_low, sequence }
-    }
-}
-
-impl From<WirePosition> for Position {
-    fn from(wire: WirePosition) -> Self {
-        Self { stream: (wire.stream_high, wire.stream_low), sequence: wire.sequence }
-    }
 }
 
 /// A message, and the number of the attempt to process it.

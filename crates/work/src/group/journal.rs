@@ -13,8 +13,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::checkpoint::{AttemptsRecord, Checkpoint, FinishedId, FinishedRange, Jobs, Place, Worker};
-use super::frames::WirePosition;
-use super::position::Position;
+use super::position::{Position, WirePosition};
 
 /// Maximum number of slots of one base.
 pub(super) const SLOTS_MAX: usize = 2048;

@@ -5,8 +5,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use peerchannel::channel::{ChannelName, Sequence};
 use peerchannel::{Epoch, Message, NodeId};
 
-use super::frames::JobFrame;
-
 /// A 128-bit hash of a stream's publisher, epoch and channel. It consists of two halves, as on the wire.
 pub(super) type StreamHash = (u64, u64);
 
@@ -41,6 +39,29 @@ impl Position {
     }
 }
 
+/// A [`Position`] on the wire.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(super) struct WirePosition {
+    #[prost(fixed64, tag = "1")]
+    stream_high: u64,
+    #[prost(fixed64, tag = "2")]
+    stream_low: u64,
+    #[prost(uint64, tag = "3")]
+    sequence: u64,
+}
+
+impl From<Position> for WirePosition {
+    fn from(Position { stream: (stream_high, stream_low), sequence }: Position) -> Self {
+        Self { stream_high, stream_low, sequence }
+    }
+}
+
+impl From<WirePosition> for Position {
+    fn from(wire: WirePosition) -> Self {
+        Self { stream: (wire.stream_high, wire.stream_low), sequence: wire.sequence }
+    }
+}
+
 /// Computes the positions of messages, and caches the hash of the last stream.
 #[derive(Debug, Default)]
 pub(super) struct Positions(Option<(NodeId, Epoch, ChannelName, StreamHash)>);
@@ -72,11 +93,6 @@ pub(super) fn id_hash(message: &Message) -> Option<u64> {
     Some(hash(&[message.channel.as_str().as_bytes(), &[0], id.as_bytes()].concat()).0)
 }
 
-/// Returns a hash of a job's publisher, channel and key. Dead letters that were sent back are a series of their own.
-pub(super) fn series_hash(job: &JobFrame) -> u64 {
-    hash(&[&job.from, job.channel.as_bytes(), &[u8::from(job.is_returned)], &job.key].concat()).0
-}
-
 /// Converts a time to ms since 1970.
 pub(super) fn unix_ms(time: SystemTime) -> u64 {
     millis(time.duration_since(UNIX_EPOCH).unwrap_or_default())
@@ -91,7 +107,7 @@ pub(super) fn millis(duration: Duration) -> u64 {
 }
 
 /// Returns the first two big-endian words of the BLAKE3 hash of `bytes`.
-fn hash(bytes: &[u8]) -> StreamHash {
+pub(super) fn hash(bytes: &[u8]) -> StreamHash {
     let hash = blake3::hash(bytes);
     let word =
         |offset: usize| u64::from_be_bytes(std::array::from_fn(|index| hash.as_bytes()[offset + index]));

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use crate::group::frames::JobFrame;
-use crate::group::position::{Position, series_hash};
+use crate::group::position::{Position, hash};
 
 /// Maximum number of series whose start is remembered. A worker reports no more unsaved results than that.
 const STARTED_MAX: usize = 65_536;
@@ -66,4 +66,9 @@ impl KeyQueues {
     pub(super) fn forget_started(&mut self) {
         self.started.clear();
     }
+}
+
+/// Returns a hash of a job's publisher, channel and key. Dead letters that were sent back are a series of their own.
+fn series_hash(job: &JobFrame) -> u64 {
+    hash(&[&job.from, job.channel.as_bytes(), &[u8::from(job.is_returned)], &job.key].concat()).0
 }
