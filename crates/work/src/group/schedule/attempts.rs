@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use super::RetryPolicy;
 use crate::group::checkpoint::AttemptsRecord;
 use crate::group::frames::shorten;
 
@@ -16,6 +15,18 @@ const SUSPECT_LOSSES: u32 = 2;
 
 /// Number of times that the backoff doubles.
 const DOUBLINGS_MAX: u32 = 6;
+
+#[derive(Debug, Clone, Copy)]
+pub(in crate::group) struct RetryPolicy {
+    pub(in crate::group) attempts: u32,
+    pub(in crate::group) backoff: Duration,
+}
+
+impl Default for RetryPolicy {
+    fn default() -> Self {
+        Self { attempts: 5, backoff: Duration::from_secs(1) }
+    }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Attempts {

@@ -1,7 +1,5 @@
 //! What a [`Schedule`](super::Schedule) takes, keeps and returns for one message.
 
-use std::time::Duration;
-
 use peerchannel::NodeId;
 
 use super::attempts::Attempts;
@@ -9,18 +7,6 @@ use crate::group::checkpoint::AttemptsRecord;
 use crate::group::frames::JobFrame;
 use crate::group::position::{Position, millis};
 use crate::ledger::Time;
-
-#[derive(Debug, Clone, Copy)]
-pub(in crate::group) struct RetryPolicy {
-    pub(in crate::group) attempts: u32,
-    pub(in crate::group) backoff: Duration,
-}
-
-impl Default for RetryPolicy {
-    fn default() -> Self {
-        Self { attempts: 5, backoff: Duration::from_secs(1) }
-    }
-}
 
 /// A message that the reader has yielded.
 #[derive(Debug)]

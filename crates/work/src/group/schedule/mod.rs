@@ -30,7 +30,8 @@ use std::time::Duration;
 use peerchannel::NodeId;
 
 use self::attempts::Attempts;
-pub(super) use self::entry::{Dispatch, FailedJob, Loaded, RetryPolicy};
+pub(super) use self::attempts::RetryPolicy;
+pub(super) use self::entry::{Dispatch, FailedJob, Loaded};
 use self::entry::{Entry, State};
 use self::ids::FinishedIds;
 use self::inherited::Inherited;
