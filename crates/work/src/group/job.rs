@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::panic::RefUnwindSafe;
 use std::sync::Weak;
 use std::time::{Duration, SystemTime};
 
@@ -12,7 +13,6 @@ use peerchannel::{Epoch, NodeId};
 
 use super::frames::{JobFrame, Verdict};
 use super::position::{Position, from_unix_ms};
-use super::worker::Worker;
 
 /// A message that this worker must [`ack`](Self::ack) or [`fail`](Self::fail). Dropping it fails it.
 ///
@@ -51,12 +51,17 @@ pub struct Job {
 pub(super) struct Lease {
     position: Position,
     /// `None` once the result is reported.
-    worker: Option<Weak<Worker>>,
+    worker: Option<Weak<dyn ResultSink>>,
+}
+
+/// The worker, as far as its jobs know it. The bounds keep [`Job`] `Send`, `Sync` and unwind safe.
+pub(super) trait ResultSink: Send + Sync + RefUnwindSafe {
+    fn finish(&self, position: Position, verdict: Verdict<'_>);
 }
 
 impl Job {
     /// Converts a frame from the dispatcher. Returns `None` if a field is invalid.
-    pub(super) fn from_frame(frame: JobFrame, worker: Weak<Worker>) -> Option<Self> {
+    pub(super) fn from_frame(frame: JobFrame, worker: Weak<dyn ResultSink>) -> Option<Self> {
         let position = Position::from(frame.position);
         let headers = frame.parse_headers()?;
         Some(Self {

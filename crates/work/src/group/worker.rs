@@ -9,6 +9,7 @@ use peerchannel::channel::ChannelName;
 use tokio::sync::Notify;
 
 use super::frames::{Frame, JobFrame, Verdict};
+use super::job::ResultSink;
 use super::link::Outbox;
 use super::position::Position;
 use super::reports::Reports;
@@ -87,15 +88,11 @@ impl Worker {
                 Err(event) => return Some(event),
             };
             let position = frame.position.into();
-            match Job::from_frame(*frame, Arc::downgrade(self)) {
+            match Job::from_frame(*frame, Arc::<Self>::downgrade(self)) {
                 Some(job) => return Some(ConsumerEvent::Job(Box::new(job))),
                 None => self.finish(position, Verdict::Fail("the dispatcher sent an invalid job")),
             }
         }
-    }
-
-    pub(super) fn finish(&self, position: Position, verdict: Verdict<'_>) {
-        self.update(|state| state.finish(position, verdict));
     }
 
     /// Stops taking jobs, and returns those that the application has not taken.
@@ -240,6 +237,12 @@ impl Worker {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ResultSink for Worker {
+    fn finish(&self, position: Position, verdict: Verdict<'_>) {
+        self.update(|state| state.finish(position, verdict));
     }
 }
 
