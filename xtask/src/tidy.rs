@@ -7,6 +7,7 @@ mod api;
 mod cycles;
 mod edges;
 mod features;
+mod hidden;
 mod layers;
 mod libraries;
 mod links;
@@ -65,6 +66,7 @@ pub(crate) fn run() -> Result<(), String> {
     findings.extend(layers::check(&files));
     findings.extend(cycles::check(&files));
     findings.extend(open_fields::check(&files));
+    findings.extend(hidden::check(&files));
     for file in &files {
         findings.extend(sources::check(file));
         findings.extend(api::check(file));
