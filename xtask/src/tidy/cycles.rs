@@ -9,9 +9,8 @@ use syn::{Item, UseTree};
 
 use super::{Finding, Source};
 
-/// The source folders of the crates that are checked.
-const CRATES: &[&str] =
-    &["crates/catchup/src/", "crates/cli/src/", "crates/content/src/", "crates/peerchannel/src/"];
+/// The crates that are checked, by their folders below `crates/`.
+const CRATES: &[&str] = &["calls", "catchup", "cli", "content", "mqtt", "peerchannel", "python", "work"];
 
 /// Files that their parent declares only for tests.
 const TEST_FILES: &[&str] = &["tests", "documented"];
@@ -20,7 +19,7 @@ const TEST_FILES: &[&str] = &["tests", "documented"];
 type Path = Vec<String>;
 
 pub(crate) fn check(files: &[Source]) -> Vec<Finding> {
-    CRATES.iter().flat_map(|src| check_crate(src, files)).collect()
+    CRATES.iter().flat_map(|folder| check_crate(&format!("crates/{folder}/src/"), files)).collect()
 }
 
 fn check_crate(src: &str, files: &[Source]) -> Vec<Finding> {
