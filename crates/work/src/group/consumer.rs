@@ -4,8 +4,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel::Incoming;
-use peerchannel::channel::{ChannelName, Printable};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
@@ -13,7 +11,7 @@ use tokio::time::timeout;
 use super::stats::{ConsumerStats, Recorder};
 use super::supervisor::Supervisor;
 use super::worker::Worker;
-use super::{GroupError, Job, Settings};
+use super::{ConsumerEvent, GroupError, Job, Settings};
 
 /// Time for which [`Consumer::close`] waits until the results are saved. It covers the election of a new
 /// dispatcher after a lease has expired.
@@ -30,32 +28,6 @@ pub struct Consumer {
     /// Asks the supervisor to stop in order. Dropping it stops the supervisor at once.
     stop: Option<oneshot::Sender<()>>,
     supervisor: Option<JoinHandle<()>>,
-}
-
-/// An item of a [`Consumer`]. Only the worker that is the group's dispatcher gets those other than jobs.
-#[derive(Debug)]
-#[non_exhaustive]
-pub enum ConsumerEvent {
-    /// A message to process.
-    Job(Box<Job>),
-    /// A message has used up its attempts, and was moved to the dead-letter channel.
-    #[non_exhaustive]
-    DeadLetter {
-        /// The name of the channel in which the message was published.
-        channel: String,
-        /// The message's sequence number there.
-        sequence: u64,
-        /// The number of attempts.
-        attempts: u32,
-        /// Why the last attempt failed.
-        reason: String,
-        /// The dead-letter channel.
-        to: ChannelName,
-    },
-    /// The group cannot get some messages: an [`Incoming::Gap`] or an [`Incoming::Incomplete`].
-    Loss(Box<Incoming>),
-    /// The group cannot load or save something at the moment, and keeps trying. The text names the cause.
-    Warning(String),
 }
 
 impl Consumer {
@@ -178,20 +150,5 @@ impl Consumer {
 impl fmt::Debug for Consumer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Consumer").field("stats", &self.stats()).finish_non_exhaustive()
-    }
-}
-
-/// A line for people, with control characters escaped.
-impl fmt::Display for ConsumerEvent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Job(job) => write!(f, "{}", Printable(&job.text())),
-            Self::DeadLetter { channel, sequence, attempts, reason, to } => {
-                let (channel, reason) = (Printable(channel), Printable(reason));
-                write!(f, "moved message {sequence} of {channel} to {to} after attempt {attempts}: {reason}")
-            }
-            Self::Loss(loss) => write!(f, "{loss}"),
-            Self::Warning(text) => write!(f, "{}", Printable(text)),
-        }
     }
 }

@@ -27,6 +27,7 @@ mod control;
 mod dead_letter;
 mod dispatcher;
 mod election;
+mod event;
 mod finished;
 mod frames;
 mod id_window;
@@ -55,8 +56,9 @@ use thiserror::Error;
 use tokio::time::Instant;
 
 pub use self::admin::{DeadLetters, GroupAdmin, Letters, Removed};
-pub use self::consumer::{Consumer, ConsumerEvent};
+pub use self::consumer::Consumer;
 pub use self::dead_letter::DeadLetter;
+pub use self::event::ConsumerEvent;
 pub use self::job::Job;
 pub use self::stats::ConsumerStats;
 pub use self::status::{Backlog, GroupStatus, WorkerStatus, groups};
