@@ -102,7 +102,7 @@ pub use output::{
 pub use policy::{
     BANS_MAX, BanError, EXPULSIONS_MAX, Filter, FilterView, Origination, TooManyExpulsions, Verdict,
 };
-pub use publish::{Priority, Role, TooManyCounts, Unsent};
+pub use publish::{Priority, Role, TooManyCounts, Unacknowledged, Unsent};
 pub use publish_error::{PublishError, Published};
 pub use stats::Stats;
 pub use store::{Retention, VerifyFn};

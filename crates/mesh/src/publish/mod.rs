@@ -24,6 +24,7 @@ mod outgoing;
 mod receipts;
 mod selection;
 mod send;
+mod unacknowledged;
 mod window;
 
 use std::collections::VecDeque;
@@ -41,6 +42,7 @@ use self::receipts::flow::OwnCalls;
 use self::receipts::queries::DeliveryQueries;
 pub use self::receipts::queries::TooManyCounts;
 use self::receipts::stragglers::Intake;
+pub use self::unacknowledged::Unacknowledged;
 pub use self::window::Priority;
 use crate::best_effort::BestEffort;
 use crate::broadcast::Broadcast;

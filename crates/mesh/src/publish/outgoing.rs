@@ -14,6 +14,7 @@ use super::budget::Cost;
 use super::congestion::{ChannelRate, Sending};
 use super::hold::Held;
 use super::receipts::progress::MeshProgress;
+use super::unacknowledged::Tail;
 use super::window::Priority;
 use crate::time::Time;
 
@@ -97,6 +98,8 @@ pub(crate) struct Outgoing {
     pub(super) committed: Sequence,
     /// The first uncommitted message that a neighbor has refused as too large, and when that became known.
     pub(super) refused: Option<(Sequence, Time)>,
+    /// The messages of a standalone node that no neighbor has acknowledged.
+    pub(super) tail: Option<Tail>,
     /// Whether a blocked publish is retried as soon as this channel has nothing left in the publish window.
     pub(super) is_awaited: bool,
 

@@ -337,6 +337,7 @@ impl Publisher {
         let bytes = window_cost(&batch);
         self.publishing.note_flooded(now, channel, batch.last(), bytes);
         let last = batch.last();
+        self.extend_tail(env, now, channel, (batch.first(), last));
         let required = self.publishing.position(channel, Outgoing::seed_position).unwrap_or_default();
         let flood = env.broadcast.send_own(&mut broadcast_env!(env), now, channel, batch, required);
         self.publishing.budget.note_sent(&flood);

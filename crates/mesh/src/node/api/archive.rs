@@ -13,7 +13,7 @@ use crate::broadcast::{is_sent_in_chunks, is_verifiable};
 use crate::context::Moment;
 use crate::node::Node;
 use crate::policy::{FilterView, Origination, Verdict};
-use crate::publish::publish_env;
+use crate::publish::{Unacknowledged, publish_env};
 use crate::store::{End, Retained, Retention, VerifyFn};
 use crate::time::Time;
 
@@ -261,6 +261,12 @@ impl Node {
     #[must_use]
     pub fn last_accepted(&self, channel: &ChannelName) -> Sequence {
         self.publish.last_accepted(channel)
+    }
+
+    /// Returns the messages that this node has sent and no neighbor has acknowledged, if it is
+    /// [standalone](crate::Config::standalone). Those of a channel that has been idle for a minute are forgotten.
+    pub fn unacknowledged(&mut self) -> Vec<Unacknowledged> {
+        self.publish.unacknowledged(&publish_env!(self))
     }
 
     /// Requests delivery of the messages published in `channels` since `since_ms`, even in streams that this
