@@ -40,7 +40,7 @@
 //!   counts the members that have it. Hop-limited messages ([`Channel::publish_hop_limited`]) and
 //!   short-lived values ([`Channel::publish_volatile`]) have their own lanes.
 //!   [`Mesh::channel_of`] is for protobuf messages.
-//! * [`Subscription::history`](Subscribed::history): a subscription can start with the last messages, or
+//! * [`Subscription::start`](Subscribed::start): a subscription can begin with the last messages, or
 //!   resume where an earlier one ended, even in a previous run of the program.
 //! * [`Mesh::subscribe_matching`] takes a pattern with MQTT's wildcards, such as `sensors/#`.
 //! * [`Join::store`] makes a member an archive, whose history survives restarts, and gives it an outbox.
@@ -75,7 +75,7 @@
 //!   recovered, and [`Incoming::Lagged`] for those it was too slow to read. Where the node cannot name the
 //!   messages, it yields [`Incoming::Incomplete`].
 //! * **Committed means a long-running member has it.** Await [`Published::committed`] or
-//!   [`Mesh::leave_within`] before a short-lived program exits.
+//!   [`Mesh::flush_and_leave`] before a short-lived program exits.
 //! * **A slow reader or neighbor does not block the mesh.** Each queue is bounded in bytes. A slow node is
 //!   served later, and a slow subscription loses its oldest items unless it is
 //!   [`lossless`](Subscription::lossless). Only [`publish`](Channel::publish) applies backpressure: it waits
@@ -141,7 +141,7 @@ pub mod channel {
     pub use peerchannel_mesh::{GapReason, IncompleteReason, Priority};
     pub use peerchannel_wire::{ChannelName, ChannelPattern, Channels, Headers, Sequence};
 
-    pub use crate::api::{DUE_HEADER, Publish, Publisher, Sent};
+    pub use crate::api::{DUE_HEADER, Publish, Publisher, Sent, Start};
     pub use crate::dispatch::MESSAGE_ID_WINDOW;
     pub use crate::types::{ChannelInfo, ChannelList, Lane, PatternHint, Printable, Reached};
 }
@@ -190,7 +190,7 @@ pub mod membership {
     pub use peerchannel_mesh::{MemberLoss, Role};
     pub use peerchannel_wire::{Epoch, MemberName, MemberStatus, MeshId, MeshName};
 
-    pub use crate::api::Events;
+    pub use crate::api::{Events, FindMember};
     pub use crate::platform::Contacts;
     pub use crate::types::{MemberInfo, MeshSize};
 }
@@ -226,7 +226,7 @@ pub mod options {
 
     pub use crate::net::WebSocketOptions;
     pub use crate::platform::{Cache, parse_address};
-    pub use crate::types::{parse_duration, parse_size};
+    pub use crate::types::{Setting, SettingKey, SettingValue, parse_duration, parse_size};
 }
 
 /// Reports on links, NATs and counters, of this node and of other members.
@@ -270,10 +270,10 @@ pub mod error {
     pub use crate::platform::{ContactsError, ParseAddressError};
     pub use crate::types::{
         BanError, CertificateFileError, ChangePasswordError, CommitError, DeliveryError, DiagnosticsError,
-        DirectError, EnrollError, ExpelError, HistoryError, InviteError, InviteMemberError, JoinError,
-        LeaveError, Left, MemberFileError, MetadataError, ParseQuantityError, ParseRoleError, PublishError,
-        ReinstateError, ReloadError, ReplyError, RequestError, RevokeError, SetRightsError, StartError,
-        StoredError, StreamError,
+        DirectError, EnrollError, ExpelError, FindMemberError, FlushError, HistoryError, InviteError,
+        InviteMemberError, JoinError, LeaveError, Left, MemberFileError, MetadataError, ParseQuantityError,
+        ParseRoleError, PublishError, ReinstateError, ReloadError, ReplyError, RequestError, RevokeError,
+        SetRightsError, SettingError, StartError, StoredError, StreamError,
     };
 }
 

@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use peerchannel::channel::Start;
 use peerchannel::membership::Role;
-use peerchannel::{History, Incoming, Join, Mesh, MeshEvent, Message, Subscription};
+use peerchannel::{Cursor, Incoming, Join, Mesh, MeshEvent, Message, Subscription};
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -83,13 +84,14 @@ async fn catch_up(kitchen: &Mesh, till: &Mesh) -> Result {
     }
 
     let office = join_via(kitchen, "office").await?;
-    let mut sales = office.channel("sales").subscribe().history(History::Last(100)).await?;
+    let mut sales = office.channel("sales").subscribe().start(Start::last(100)).await?;
     assert_eq!(next_message(&mut sales).await?.text(), "3.20");
     let saved = sales.cursor().ok_or("no cursor")?.to_string();
     office.leave().await;
 
     let office = join_via(kitchen, "office").await?;
-    let mut sales = office.channel("sales").subscribe().history(History::From(saved.parse()?)).await?;
+    let start = Start::last(100).or_resume(saved.parse::<Cursor>()?);
+    let mut sales = office.channel("sales").subscribe().start(start).await?;
     assert_eq!(next_message(&mut sales).await?.text(), "2.80");
     office.leave().await;
     Ok(())

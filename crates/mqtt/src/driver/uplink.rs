@@ -149,6 +149,7 @@ impl Uplink for MeshUplink {
     fn write(&mut self, key: Option<Key>, value: Bytes) -> Result<(), Rejection> {
         let is_presence = matches!(key, Some(Key::Listener(_)));
         let channel = self.mesh.channel(if is_presence { LISTENERS_CHANNEL } else { STATE_CHANNEL });
+        channel.exempt_from_flush();
         let name = channel.name().map_err(|error| refusal(&error.clone().into()))?.clone();
         let message = channel.message(value).key(key.map_or_default(Key::encode));
         let published = message.now().map_err(|error| refusal(&error))?.ok_or(Rejection::Busy)?;

@@ -9,6 +9,10 @@ pub trait Codec<T> {
     /// The error of a failed conversion.
     type Error: std::error::Error;
 
+    /// A payload that decodes like the empty one, for a format in which a message can be empty. It replaces the empty
+    /// payload of a keyed message, which would delete the key.
+    const PADDED_EMPTY: &'static [u8] = &[];
+
     /// Encodes a message.
     ///
     /// # Errors
@@ -28,6 +32,9 @@ pub struct Protobuf;
 
 impl<T: prost::Message + Default> Codec<T> for Protobuf {
     type Error = prost::DecodeError;
+
+    /// The field 19000 with the value 0. No message may declare that number, so every decoder skips it.
+    const PADDED_EMPTY: &'static [u8] = &[0xc0, 0xa3, 0x09, 0x00];
 
     fn encode(message: &T) -> Result<Bytes, Self::Error> {
         Ok(message.encode_to_vec().into())

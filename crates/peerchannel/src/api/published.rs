@@ -81,9 +81,9 @@ impl Published {
     /// ```
     pub async fn committed(&self) -> Result<(), CommitError> {
         self.write.as_ref().inspect(|write| write.note_awaited());
-        commitment(&self.accepted).await?;
+        self.accepted.committed().await?;
         let Some(write) = &self.write else { return Ok(()) };
-        let checked = async { committed(&self.checked(write, 0).await?).await };
+        let checked = async { self.checked(write, 0).await?.committed().await.map_err(|_| Left) };
         if checked.await.is_ok() || write.unopposed().is_some() { Ok(()) } else { Err(CommitError::Left) }
     }
 
@@ -213,20 +213,6 @@ impl Published {
             None => self.parts.upgrade().ok_or(Left)?.writes().checked(write, archives).await,
         }
     }
-}
-
-async fn committed(accepted: &Accepted) -> Result<(), Left> {
-    commitment(accepted).await.map_err(|_| Left)
-}
-
-async fn commitment(accepted: &Accepted) -> Result<(), CommitError> {
-    let sent = accepted.sent().await.map_err(|Left| CommitError::Left)?;
-    let Some(mut commitment) = sent.commitment.as_deref().cloned() else { return Ok(()) };
-    if commitment.wait_for(|commitment| commitment.through >= sent.position).await.is_ok() {
-        return Ok(());
-    }
-    let is_forbidden = commitment.borrow().is_forbidden;
-    Err(if is_forbidden { CommitError::Forbidden } else { CommitError::Left })
 }
 
 impl fmt::Debug for Published {

@@ -11,16 +11,15 @@ use crate::dispatch::{Next, Prelude, QueueReceiver, Registers, Screening, Yielde
 use crate::replay::report;
 use crate::types::{Incoming, Incomplete, Message};
 
-/// The variants of a subscription with history.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mode {
-    Plain,
-    /// Also yields this node's own messages.
-    Echo,
-    /// Resumes from a cursor in latest values.
-    ResumeLatest,
-    /// Skips the history that was published before this time.
-    Since(SystemTime),
+/// The options of a subscription with history.
+#[derive(Clone, Copy)]
+pub(super) struct Mode {
+    /// Whether it also yields this node's own messages.
+    pub(super) echo: bool,
+    /// The publish time before which history is skipped.
+    pub(super) since: Option<SystemTime>,
+    /// Whether it resumes from a cursor in latest values.
+    pub(super) resumes_latest: bool,
 }
 
 pub(super) struct ReadState<T> {
@@ -53,7 +52,7 @@ impl ReadState<Incoming> {
         let from = if let History::From(cursor) = history { Some(cursor.clone()) } else { None };
         let latest = *history == History::Latest;
         let earlier_runs = || from.clone().map(|mut cursor| Yielded::new(cursor.take_value_dates(), now_ms));
-        let registers = (latest || mode == Mode::ResumeLatest)
+        let registers = (latest || mode.resumes_latest)
             .then(|| (Registers::new(earlier_runs()), Incoming::Incomplete as ToItem<_>));
         Self {
             prelude: None,
@@ -61,7 +60,7 @@ impl ReadState<Incoming> {
             start: Arc::default(),
             reader: None,
             from,
-            since: if let Mode::Since(time) = mode { Some(time) } else { None },
+            since: mode.since,
             latest,
             registers,
             report: None,

@@ -11,16 +11,13 @@ use futures_core::Stream;
 use peerchannel_mesh::History;
 use peerchannel_wire::{ChannelName, Channels, Cursor, NameError};
 
-use super::read_state::{Mode, ReadState};
+use super::read_state::ReadState;
+use super::start::Start;
 use crate::dispatch::{QueueReceiver, Queued, RecentIds, Republished, Screening};
 use crate::driver::{Command, DriverHandle, HistoryRequest, Started};
 use crate::replay::HistoryFilter;
 use crate::sealing::Unsealer;
 use crate::types::{HistoryError, Incoming, IncomingDirect, Incomplete, MeshEvent, Message};
-
-/// Extra history that is requested for a start time, and then skipped. The driver takes an age, and measures
-/// it a moment after the handle has.
-const SINCE_MARGIN: Duration = Duration::from_secs(1);
 
 /// A subscription to the messages, events or direct messages of one mesh.
 ///
@@ -309,9 +306,8 @@ impl Subscribed<Incoming> {
         }
     }
 
-    /// Makes a subscription to a channel or a pattern start with past messages. It can start with the most
-    /// recent messages, with the messages of a period, or where an earlier subscription stopped, even in a
-    /// previous run of the program.
+    /// Makes a subscription to a channel or a pattern begin at a [`Start`]: with past messages, with the latest
+    /// values, or where an earlier subscription stopped, even in a previous run of the program.
     ///
     /// History is streamed at the reader's pace from the [archives](crate::Join::store) and the neighbors, so
     /// its length is not limited. Each publisher's messages are in order. Messages of different publishers
@@ -336,10 +332,7 @@ impl Subscribed<Incoming> {
     /// exceeds its byte limit or [`subscription_items`](crate::Config::subscription_items), the oldest items
     /// are dropped and reported as `Lagged`, unless the subscription is [`lossless`](Self::lossless).
     ///
-    /// With [`History::Latest`] it begins with the latest value of each key
-    /// ([`Channel::publish_keyed`](crate::Channel::publish_keyed)) instead of the last messages. If history
-    /// is not streamed, only the 8,192 most recently changed keys are included. It never yields a superseded
-    /// value afterwards.
+    /// If history is not streamed, [`Start::latest`] includes only the 8,192 most recently changed keys.
     ///
     /// Messages that precede the start of the history are not reported as a gap. When resuming from a cursor,
     /// each later message that is no longer available is reported by [`Incoming::Gap`].
@@ -354,44 +347,44 @@ impl Subscribed<Incoming> {
     /// ```
     #[doc = doctest_setup!(ann, bob)]
     /// # use peerchannel::Incoming;
-    /// use peerchannel::History;
+    /// use peerchannel::channel::Start;
     ///
     /// for order in ["tea", "coffee", "cocoa"] {
     ///     ann.channel("orders").publish(order).await?.committed().await?;
     /// }
     ///
-    /// let mut orders = bob.channel("orders").subscribe().history(History::Last(2)).await?;
+    /// let mut orders = bob.channel("orders").subscribe().start(Start::last(2)).await?;
     /// let order = orders.next().await.and_then(Incoming::message).expect("a message");
     /// assert_eq!(order.text(), "coffee");
     /// assert!(order.history);
     /// # Ok(()) }
     /// ```
-    pub async fn history(self, history: History) -> Result<Self, HistoryError> {
-        self.begin(history, Mode::Plain).await
+    pub async fn start(self, start: Start) -> Result<Self, HistoryError> {
+        self.begin(start, None, HistoryFilter::default()).await
     }
 
-    /// Starts like [`history`](Self::history), with the messages that were published at or after `time` by
-    /// their publishers' clocks. [`History::Since`] takes an age instead.
+    /// Shorthand for [`start`](Self::start) with `history.into()`.
     ///
-    /// Dropping the future drops the subscription.
+    /// # Errors
+    /// [`HistoryError`].
+    pub async fn history(self, history: History) -> Result<Self, HistoryError> {
+        self.start(history.into()).await
+    }
+
+    /// Shorthand for [`start`](Self::start) with [`Start::time`].
     ///
     /// # Errors
     /// [`HistoryError`].
     pub async fn history_since(self, time: SystemTime) -> Result<Self, HistoryError> {
-        let age = self.driver.registry().clock().now().duration_since(time).unwrap_or_default();
-        self.begin(History::Since(age.saturating_add(SINCE_MARGIN)), Mode::Since(time)).await
+        self.start(Start::time(time)).await
     }
 
-    /// Starts like [`history`](Self::history), and also yields this node's own messages, even if the node's
-    /// [echo](crate::Join::echo) is off. Other subscriptions are not affected. The history does not come from
-    /// members of release 0.1.0.
-    ///
-    /// Dropping the future drops the subscription.
+    /// Shorthand for [`start`](Self::start) with [`Start::echo`].
     ///
     /// # Errors
     /// [`HistoryError`].
     pub async fn history_with_echo(self, history: History) -> Result<Self, HistoryError> {
-        self.begin(history, Mode::Echo).await
+        self.start(Start::from(history).echo()).await
     }
 
     /// Like [`history_with_echo`](Self::history_with_echo), for the MQTT listener.
@@ -406,13 +399,10 @@ impl Subscribed<Incoming> {
         grace: Option<Duration>,
         is_wanted: impl Fn(&ChannelName) -> bool + Send + Sync + 'static,
     ) -> Result<Self, HistoryError> {
-        self.begin_with(history, Mode::Echo, grace, HistoryFilter::new(is_wanted)).await
+        self.begin(Start::from(history).echo(), grace, HistoryFilter::new(is_wanted)).await
     }
 
-    /// Resumes a subscription that began with [`History::Latest`]. Like [`History::From`], but it leaves out
-    /// superseded values, and yields the latest value of each changed key even if its message has expired.
-    ///
-    /// Dropping the future drops the subscription.
+    /// Shorthand for [`start`](Self::start) with `Start::latest().or_resume(cursor)`.
     ///
     /// # Errors
     /// [`HistoryError`].
@@ -434,25 +424,22 @@ impl Subscribed<Incoming> {
     /// # Ok(()) }
     /// ```
     pub async fn resume_latest(self, cursor: Cursor) -> Result<Self, HistoryError> {
-        self.begin(History::From(cursor), Mode::ResumeLatest).await
+        self.start(Start::latest().or_resume(cursor)).await
     }
 
-    async fn begin(self, history: History, mode: Mode) -> Result<Self, HistoryError> {
-        self.begin_with(history, mode, None, HistoryFilter::default()).await
-    }
-
-    async fn begin_with(
+    async fn begin(
         self,
-        mut history: History,
-        mode: Mode,
+        start: Start,
         grace: Option<Duration>,
         filter: HistoryFilter,
     ) -> Result<Self, HistoryError> {
+        let Some((mut history, mode)) = start.into_request(self.driver.registry().clock().now()) else {
+            return Ok(self);
+        };
         let Self { receiver: before, driver, channels, mut republished, as_message, mut unsealer, .. } = self;
         if let Some((unsealer, _)) = &mut unsealer {
             unsealer.restart();
         }
-        let resumes_latest = mode == Mode::ResumeLatest;
         let largest = before.largest();
         let lossless = before.is_lossless();
         let channels = channels?;
@@ -478,8 +465,8 @@ impl Subscribed<Incoming> {
             largest,
             lossless,
             history,
-            resumes_latest,
-            echo: mode == Mode::Echo,
+            resumes_latest: mode.resumes_latest,
+            echo: mode.echo,
             grace,
             filter,
         };
@@ -498,7 +485,7 @@ impl Subscribed<Incoming> {
         })
     }
 
-    /// Waits for the next item of the [`history`](Self::history); `None` once all of it was read, or if there
+    /// Waits for the next item of the [history](Self::start); `None` once all of it was read, or if there
     /// is none. [`next`](Self::next) then continues with live messages.
     ///
     /// Messages that arrive while the history is read may be included. Cancel safe.
@@ -545,7 +532,7 @@ impl Subscribed<Incoming> {
         self.progress.as_ref().is_some_and(|progress| progress.is_in_history(&self.receiver, self.held()))
     }
 
-    /// Returns the read position, which can be stored to resume from it with [`History::From`].
+    /// Returns the read position, which can be stored to resume from it with [`Start::or_resume`].
     ///
     /// For exactly-once processing, store the cursor in the same transaction as the effects of the messages.
     /// Storing it afterwards gives at-least-once processing.
@@ -553,9 +540,9 @@ impl Subscribed<Incoming> {
     /// The cursor includes the newest 1,024 [message ids](crate::channel::Publish::id) that were yielded, at 18
     /// bytes each.
     ///
-    /// Returns `None` if the subscription did not start with [`history`](Self::history), or is still waiting
-    /// for its history. To get a cursor without any past messages, use `History::Last(0)`. With
-    /// [`History::Latest`] there is no cursor until all the initial values have been read. A program that
+    /// Returns `None` if the subscription did not [start](Self::start) with history, or is still waiting
+    /// for its history. To get a cursor without any past messages, use `Start::last(0)`. With
+    /// [`Start::latest`] there is no cursor until all the initial values have been read. A program that
     /// stops earlier therefore reads all values again.
     ///
     /// # Examples

@@ -5,13 +5,15 @@ use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
 use futures_core::Stream;
 use peerchannel_mesh::History;
 use peerchannel_wire::Cursor;
 
-use super::channel::Channel;
+use super::channel::{Channel, Publish};
 use super::codec::{Codec, Protobuf};
-use super::published::Published;
+use super::published::{Published, Sent};
+use super::start::Start;
 use super::subscription::Subscription;
 use crate::types::{Gap, HistoryError, Incoming, Incomplete, Message, PublishError};
 
@@ -53,6 +55,14 @@ impl Channel {
     }
 }
 
+impl Subscription {
+    /// Converts this subscription, such as one to a [pattern](crate::Mesh::subscribe_matching), to one whose messages
+    /// a [`Codec`] decodes.
+    pub const fn with_codec<T, C: Codec<T>>(self) -> TypedSubscription<T, C> {
+        TypedSubscription { subscription: self, of: PhantomData }
+    }
+}
+
 /// A channel whose messages are of one type, encoded as protobuf or by another [`Codec`].
 ///
 /// Other members can publish any payload, so a message that is not a `T` is yielded as
@@ -74,19 +84,67 @@ impl<T, C: Codec<T>> TypedChannel<T, C> {
     /// # Errors
     /// [`PublishError`]; for an oversized message it gives the limit.
     pub async fn publish(&self, message: &T) -> Result<Published, PublishError> {
-        let payload = C::encode(message).map_err(|error| PublishError::Encode(error.to_string()))?;
-        self.channel.publish(payload).await
+        self.channel.publish(Self::encode(message)?).await
+    }
+
+    /// Begins a message that can have a key, an id and headers; see [`Channel::message`]. Awaiting it also reports
+    /// if the codec could not encode it.
+    ///
+    /// It never deletes its key. For that, publish an empty value in the [`untyped`](Self::untyped) channel.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// use peerchannel::channel::Start;
+    /// use peerchannel::typed::TypedIncoming;
+    ///
+    /// ann.channel_of::<bool>("valves").message(&false).key("boiler").await?.committed().await?;
+    ///
+    /// let mut valves = bob.channel_of::<bool>("valves").subscribe().start(Start::latest()).await?;
+    /// assert!(matches!(valves.next_in_history().await, Some(TypedIncoming::Message { body: false, .. })));
+    /// # Ok(()) }
+    /// ```
+    pub fn message(&self, message: &T) -> Publish {
+        match C::encode(message) {
+            Ok(payload) if payload.is_empty() => self.channel.message(C::PADDED_EMPTY),
+            Ok(payload) => self.channel.message(payload),
+            Err(error) => self.channel.message(Bytes::new()).unencodable(error.to_string()),
+        }
+    }
+
+    /// Publishes a message only to nearby nodes; see [`Channel::publish_hop_limited`].
+    ///
+    /// # Errors
+    /// [`PublishError`].
+    pub async fn publish_hop_limited(&self, hops: u32, message: &T) -> Result<Sent, PublishError> {
+        self.channel.publish_hop_limited(hops, Self::encode(message)?).await
+    }
+
+    /// Publishes a short-lived value; see [`Channel::publish_volatile`].
+    ///
+    /// # Errors
+    /// [`PublishError`].
+    pub async fn publish_volatile(
+        &self,
+        key: impl Into<Bytes> + Send,
+        message: &T,
+    ) -> Result<Sent, PublishError> {
+        self.channel.publish_volatile(key, Self::encode(message)?).await
     }
 
     /// Subscribes; see [`Channel::subscribe`].
     pub fn subscribe(&self) -> TypedSubscription<T, C> {
-        TypedSubscription { subscription: self.channel.subscribe(), of: PhantomData }
+        self.channel.subscribe().with_codec()
     }
 
     /// Returns the underlying channel of bytes.
     #[must_use]
     pub const fn untyped(&self) -> &Channel {
         &self.channel
+    }
+
+    fn encode(message: &T) -> Result<Bytes, PublishError> {
+        C::encode(message).map_err(|error| PublishError::Encode(error.to_string()))
     }
 }
 
@@ -144,6 +202,16 @@ impl<T, C: Codec<T>> TypedSubscription<T, C> {
         self.subscription.next().await.map(typed::<T, C>)
     }
 
+    /// Returns the next item if one is ready.
+    pub fn try_next(&mut self) -> Option<TypedIncoming<T, C::Error>> {
+        self.subscription.try_next().map(typed::<T, C>)
+    }
+
+    /// Waits for the next item of the history; see [`Subscription::next_in_history`]. Cancel safe.
+    pub async fn next_in_history(&mut self) -> Option<TypedIncoming<T, C::Error>> {
+        self.subscription.next_in_history().await.map(typed::<T, C>)
+    }
+
     /// Applies backpressure instead of dropping messages; see [`Subscription::lossless`].
     pub fn lossless(self) -> Self {
         Self { subscription: self.subscription.lossless(), of: PhantomData }
@@ -154,18 +222,33 @@ impl<T, C: Codec<T>> TypedSubscription<T, C> {
         self.subscription.close();
     }
 
-    /// Starts the subscription in the past; see [`Subscription::history`].
+    /// Makes the subscription begin at `start`; see [`Subscription::start`].
+    ///
+    /// Among latest values, a deleted key is a message with an empty payload, whatever the codec makes of that.
+    ///
+    /// # Errors
+    /// [`HistoryError`].
+    pub async fn start(self, start: Start) -> Result<Self, HistoryError> {
+        Ok(self.subscription.start(start).await?.with_codec())
+    }
+
+    /// Shorthand for [`start`](Self::start) with `history.into()`.
     ///
     /// # Errors
     /// [`HistoryError`].
     pub async fn history(self, history: History) -> Result<Self, HistoryError> {
-        Ok(Self { subscription: self.subscription.history(history).await?, of: PhantomData })
+        self.start(history.into()).await
     }
 
     /// Returns the read position; see [`Subscription::cursor`].
     #[must_use]
     pub fn cursor(&self) -> Option<Cursor> {
         self.subscription.cursor()
+    }
+
+    /// Returns the underlying subscription to bytes.
+    pub const fn untyped(&self) -> &Subscription {
+        &self.subscription
     }
 }
 

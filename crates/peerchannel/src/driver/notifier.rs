@@ -51,6 +51,9 @@ impl Notifier {
             Event::MemberUp { node, .. } if is_inviter(cx, *node) => self.peers.send_replace(()),
             Event::Online => self.disruptions.send_modify(|count| count.connects += 1),
             Event::Incomplete { .. } => self.disruptions.send_modify(|count| count.others += 1),
+            Event::Uncommitted { channel, first, last } if cx.host.flush().covers(channel) => {
+                self.readiness.send_modify(|readiness| readiness.unflushed += last.get() - first.get() + 1);
+            }
             _ => {}
         }
         if let (Some(store), Some(outbox)) = (cx.parts.store(), cx.parts.outbox()) {

@@ -6,6 +6,7 @@
 mod archives;
 mod checked_mutex;
 mod cooperate;
+mod flush;
 mod info;
 mod mailbox;
 mod member;
@@ -21,6 +22,7 @@ mod sender;
 mod seniority;
 mod shared;
 mod trust;
+mod turns;
 mod watches;
 
 use std::pin::Pin;
@@ -38,6 +40,7 @@ use tokio::sync::watch;
 
 pub(crate) use self::archives::{Archive, Archives, FEW_ARCHIVES};
 pub(crate) use self::cooperate::cooperate;
+use self::flush::Flush;
 pub(crate) use self::info::MeshInfo;
 pub(crate) use self::mailbox::{Mailbox, Request};
 pub(crate) use self::member::MemberSource;
@@ -51,6 +54,7 @@ use self::sender::Sender;
 pub(crate) use self::seniority::Seniority;
 pub(crate) use self::shared::{Journal, SharedCore};
 pub(crate) use self::trust::{Trust, Trustworthiness};
+use self::turns::Turns;
 pub(crate) use self::watches::{Disruptions, Readiness, Watches};
 use crate::dispatch::Registry;
 use crate::net::AdmittedStream;
@@ -75,6 +79,8 @@ pub(crate) struct Host {
     core: Weak<SharedCore>,
     mailbox: Mailbox,
     sender: Sender,
+    turns: Turns,
+    flush: Flush,
     registry: Arc<Registry>,
     watches: Watches,
     trust: Trust,
@@ -98,6 +104,8 @@ impl Host {
             info,
             core: Arc::downgrade(core),
             sender: Sender::new(Arc::downgrade(core), mailbox.clone()),
+            turns: Turns::default(),
+            flush: Flush::new(Arc::downgrade(core)),
             mailbox,
             registry,
             watches,
@@ -280,6 +288,14 @@ impl Host {
 
     pub(crate) const fn sender(&self) -> &Sender {
         &self.sender
+    }
+
+    pub(crate) const fn turns(&self) -> &Turns {
+        &self.turns
+    }
+
+    pub(crate) const fn flush(&self) -> &Flush {
+        &self.flush
     }
 
     pub(crate) fn info(&self) -> &MeshInfo {

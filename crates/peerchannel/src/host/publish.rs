@@ -9,7 +9,7 @@ use peerchannel_wire::{Attributes, ChannelName, Sequence};
 use tokio::sync::{oneshot, watch};
 
 use super::receipt::Receipt;
-use crate::types::{Left, PublishError};
+use crate::types::{CommitError, Left, PublishError};
 
 /// A message to publish.
 pub(crate) struct PublishRequest {
@@ -86,6 +86,13 @@ impl Accepted {
         }
     }
 
+    /// Waits until a custodian has the message. Cancel safe.
+    pub(crate) async fn committed(&self) -> Result<(), CommitError> {
+        let sent = self.sent().await.map_err(|Left| CommitError::Left)?;
+        let Some(commitment) = sent.commitment.as_deref().cloned() else { return Ok(()) };
+        wait_committed(commitment, sent.position).await
+    }
+
     /// Completes only if this node drops the sent message, because it has lost its right to the channel. Cancel safe.
     pub(crate) async fn dropped(&self) {
         let is_dropped =
@@ -105,4 +112,16 @@ pub(crate) struct Commitment {
     pub(crate) through: Sequence,
     /// Whether the later messages were dropped, because this node has lost its right to the channel.
     pub(crate) is_forbidden: bool,
+}
+
+/// Waits until a channel's messages are committed up to `position`. Cancel safe.
+pub(super) async fn wait_committed(
+    mut commitment: watch::Receiver<Commitment>,
+    position: Sequence,
+) -> Result<(), CommitError> {
+    if commitment.wait_for(|commitment| commitment.through >= position).await.is_ok() {
+        return Ok(());
+    }
+    let is_forbidden = commitment.borrow().is_forbidden;
+    Err(if is_forbidden { CommitError::Forbidden } else { CommitError::Left })
 }

@@ -255,6 +255,19 @@ impl SharedCore {
         }
     }
 
+    /// Returns, for each channel with uncommitted messages, its commit progress and the position of its last message.
+    pub(super) fn uncommitted(&self) -> Vec<(ChannelName, watch::Receiver<Commitment>, Sequence)> {
+        let state = self.lock();
+        let mut uncommitted = Vec::new();
+        for (channel, own) in &state.channels {
+            let last = own.position(state.core.last_accepted(channel));
+            if own.commitment.borrow().through < last {
+                uncommitted.push((channel.clone(), own.commitment.subscribe(), last));
+            }
+        }
+        uncommitted
+    }
+
     /// Records that this node's messages in a channel are committed up to `through`.
     pub(crate) fn committed(&self, channel: &ChannelName, through: Sequence) {
         let state = self.lock();
@@ -300,6 +313,14 @@ impl SharedCore {
     pub(crate) fn sequence_at(&self, channel: &ChannelName, position: Sequence) -> Sequence {
         let offset = self.lock().channels.get(channel).map_or(0, |own| own.offset);
         Sequence::new(position.get().saturating_sub(offset)).unwrap_or_default()
+    }
+
+    /// Returns the sequence number of a channel's last committed message in the current epoch.
+    pub(super) fn last_committed(&self, channel: &ChannelName) -> Sequence {
+        let state = self.lock();
+        // All messages of a pruned channel are committed.
+        let Some(own) = state.channels.get(channel) else { return state.core.last_accepted(channel) };
+        Sequence::new(own.commitment.borrow().through.get().saturating_sub(own.offset)).unwrap_or_default()
     }
 
     /// Waits until a handle has published. Cancel safe.

@@ -13,6 +13,8 @@ pub(crate) struct Readiness {
     pub(crate) members_known: bool,
     /// The messages that no custodian had taken when this node left.
     pub(crate) left_behind: LeaveError,
+    /// The number of this node's own among them that a flush would have waited for.
+    pub(crate) unflushed: u64,
 }
 
 /// Counters of events that can make live delivery miss messages. After such an event, an archive may have

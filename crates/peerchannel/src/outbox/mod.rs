@@ -403,6 +403,11 @@ impl Outbox {
         self.last_epoch.saturating_add(1)
     }
 
+    /// Returns whether a message was sent without being stored, because the outbox was full.
+    pub(crate) fn has_overflowed(&self) -> bool {
+        self.lock().reported_full
+    }
+
     pub(crate) const fn limit(&self) -> u64 {
         self.limit
     }

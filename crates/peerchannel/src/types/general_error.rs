@@ -13,9 +13,11 @@ use super::error::{
     BanError, ChangePasswordError, CommitError, DeliveryError, DirectError, HistoryError, InviteError,
     JoinError, Left, MetadataError, PublishError, ReloadError, RevokeError, StartError,
 };
-use super::leave::LeaveError;
+use super::find_error::FindMemberError;
+use super::leave::{FlushError, LeaveError};
 use super::permission_error::{ExpelError, InviteMemberError, ReinstateError, SetRightsError};
 use super::request_error::RequestError;
+use super::settings::SettingError;
 use super::store::StoredError;
 
 /// Any error of this crate, for `fn main() -> peerchannel::Result<()>`.
@@ -108,6 +110,15 @@ pub enum Error {
     /// A text is not a list of rights.
     #[error(transparent)]
     Rights(#[from] ParseRightsError),
+    /// Looking up a member by name.
+    #[error(transparent)]
+    FindMember(#[from] FindMemberError),
+    /// Waiting until other members have this node's messages.
+    #[error(transparent)]
+    Flush(#[from] FlushError),
+    /// An unknown setting, or an invalid value of one.
+    #[error(transparent)]
+    Setting(#[from] SettingError),
 }
 
 impl fmt::Debug for Error {

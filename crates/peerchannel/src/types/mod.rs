@@ -9,6 +9,7 @@ mod config;
 mod diagnostics;
 mod error;
 mod events;
+mod find_error;
 mod general_error;
 mod incoming;
 mod incomplete;
@@ -23,6 +24,7 @@ mod permission_error;
 mod quantity;
 mod refusal;
 mod request_error;
+mod settings;
 mod status;
 mod store;
 
@@ -35,10 +37,11 @@ pub use self::error::{
     ReloadError, RevokeError, StartError, StreamError,
 };
 pub use self::events::{MeshEvent, neighbor_loss_text};
+pub use self::find_error::FindMemberError;
 pub use self::general_error::{Error, Result};
 pub use self::incoming::Incoming;
 pub use self::incomplete::Incomplete;
-pub use self::leave::LeaveError;
+pub use self::leave::{FlushError, LeaveError};
 pub use self::member_role::{MemberRole, ParseRoleError};
 pub use self::message::{Direct, Gap, IncomingDirect, Lane, Message, Printable};
 pub use self::network::{NetworkReport, PathReport, RelayInfo};
@@ -47,6 +50,7 @@ pub use self::permission_error::{ExpelError, InviteMemberError, ReinstateError, 
 pub use self::quantity::{ParseQuantityError, parse_duration, parse_size};
 pub use self::refusal::{CertificateRefusal, Refusal, TicketRefusal};
 pub use self::request_error::{ReplyError, RequestError};
+pub use self::settings::{Setting, SettingError, SettingKey, SettingValue};
 pub use self::status::{
     Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Reached, ResolverInfo, RosterStats, SealingStats,
     Status,

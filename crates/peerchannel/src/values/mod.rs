@@ -41,7 +41,7 @@ use crate::host::{Accepted, Host, PublishLane, WhenBusy};
 use crate::outbox::PublishPath;
 use crate::platform::SleepClock;
 use crate::replay::Lookups;
-use crate::types::{Left, PublishError};
+use crate::types::{CommitError, Left, PublishError};
 
 /// Publishes and confirms this node's writes of key values in one mesh.
 pub(crate) struct KeyedWrites {
@@ -152,6 +152,29 @@ impl KeyedWrites {
                 changed = readiness.changed() => changed.map_err(|_| Left)?,
             }
         }
+    }
+
+    /// Waits until the writes that were stamped without the value clock are checked, and their copies are committed.
+    /// Cancel safe.
+    pub(crate) async fn flushed(&self) -> Result<(), CommitError> {
+        let pinned = self.lock().pinned();
+        let mut writes = Vec::new();
+        for (key, slot) in pinned {
+            let latest = slot.lock().latest.as_ref().map(|latest| latest.number);
+            if let Some(number) = latest
+                && self.host.flush().covers(&key.0)
+            {
+                writes.push(KeyedWrite { key, slot, number });
+            }
+        }
+        // Marked first, so that one check covers all of them.
+        for write in &writes {
+            write.note_awaited();
+        }
+        for write in &writes {
+            self.checked(write, 0).await.map_err(|Left| CommitError::Left)?.committed().await?;
+        }
+        Ok(())
     }
 
     fn slot(&self, channel: &ChannelName, key: &[u8]) -> (ValueKey, Arc<Slot>) {

@@ -84,6 +84,10 @@ impl Table {
         self.pinned_bytes -= self.pinned.remove(key).map_or(0, |(_, cost)| cost);
     }
 
+    pub(super) fn pinned(&self) -> Vec<(ValueKey, Arc<Slot>)> {
+        self.pinned.iter().map(|(key, (slot, _))| (key.clone(), slot.clone())).collect()
+    }
+
     pub(super) fn has_pinned(&self) -> bool {
         !self.pinned.is_empty()
     }

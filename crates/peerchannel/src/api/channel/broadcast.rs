@@ -23,6 +23,8 @@ impl Channel {
     /// While this node has no neighbor, it buffers messages up to `held_alone_bytes`. A node with a
     /// [store](crate::Join::store) syncs them to its outbox instead.
     ///
+    /// [`message`](Self::message) publishes with a key, an id, headers and other options.
+    ///
     /// Cancel safe: if the future is dropped, the message was either accepted or is not published at all.
     ///
     /// # Errors
@@ -60,7 +62,7 @@ impl Channel {
     /// arrive without a subscriber in the first second after this node joins are buffered. The first matching
     /// subscription receives them.
     ///
-    /// Use [`Subscription::history`] to start earlier.
+    /// Use [`Subscription::start`] to begin earlier.
     ///
     /// # Examples
     /// ```
@@ -205,7 +207,10 @@ impl Channel {
     pub(super) fn publish_unsent_now(&self, message: Unsent) -> Result<Option<Published>, PublishError> {
         let channel = self.check_publish(&message.payload)?;
         self.check_due(&message.payload, &message.attributes)?;
-        if self.driver.parts().path().has_outbox() || self.awaits_age_limits(&message.attributes) {
+        if self.driver.parts().path().has_outbox()
+            || self.awaits_age_limits(&message.attributes)
+            || self.driver.host().turns().is_taken(channel)
+        {
             return Ok(None);
         }
         let Some(message) = self.seal_now(channel, message)? else { return Ok(None) };

@@ -2,10 +2,11 @@
 
 use std::future::IntoFuture;
 use std::pin::Pin;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use peerchannel_mesh::Unsent;
+use peerchannel_mesh::{PublishError as Rejection, Unsent};
+use peerchannel_runtime::time::{Instant, timeout};
 use peerchannel_wire::{Attributes, HeaderError, Headers, MessageId};
 
 use super::Channel;
@@ -43,7 +44,7 @@ impl Channel {
     pub fn message(&self, payload: impl Into<Bytes>) -> Publish {
         let key = Bytes::new();
         let attributes = Ok(Attributes::NONE);
-        Publish { channel: self.clone(), payload: payload.into(), key, attributes }
+        Publish { channel: self.clone(), payload: payload.into(), key, attributes, neighbor_wait: None }
     }
 }
 
@@ -59,7 +60,24 @@ pub struct Publish {
     channel: Channel,
     payload: Bytes,
     key: Bytes,
-    attributes: Result<Attributes, HeaderError>,
+    attributes: Result<Attributes, Invalid>,
+    neighbor_wait: Option<Duration>,
+}
+
+/// Why a message cannot be published, whatever the state of the mesh.
+#[derive(Debug, Clone)]
+enum Invalid {
+    Header(HeaderError),
+    Encode(String),
+}
+
+impl From<Invalid> for PublishError {
+    fn from(invalid: Invalid) -> Self {
+        match invalid {
+            Invalid::Header(error) => Self::Header(error),
+            Invalid::Encode(error) => Self::Encode(error),
+        }
+    }
 }
 
 impl Publish {
@@ -107,6 +125,17 @@ impl Publish {
         self.header(DUE_HEADER, u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX).to_string())
     }
 
+    /// Waits up to `limit` for a neighbor if this node has none, and cannot keep the message meanwhile: its buffer
+    /// (`held_alone_bytes`) is full, or its outbox cannot be written. Default: the publish then fails at once.
+    ///
+    /// A channel's messages with this option are published one at a time, in the order in which their futures were
+    /// first polled, so a program need not await each before the next. [`now`](Self::now) does not overtake them.
+    /// The limit counts from that first poll.
+    pub const fn wait_online(mut self, limit: Duration) -> Self {
+        self.neighbor_wait = Some(limit);
+        self
+    }
+
     /// Publishes the message from synchronous code, as [`Channel::publish_now`] does. Returns `None`, and
     /// publishes nothing, if it cannot be accepted at once.
     ///
@@ -116,10 +145,42 @@ impl Publish {
         self.channel.publish_unsent_now(Unsent::new(self.key, self.payload).with_attributes(self.attributes?))
     }
 
-    fn change(self, change: impl FnOnce(&mut Attributes) -> Result<(), HeaderError>) -> Self {
-        let attributes =
-            self.attributes.and_then(|mut attributes| change(&mut attributes).map(|()| attributes));
-        Self { attributes, ..self }
+    /// Makes the publish fail with the error of a codec.
+    pub(in crate::api) fn unencodable(self, error: String) -> Self {
+        Self { attributes: Err(Invalid::Encode(error)), ..self }
+    }
+
+    fn change(mut self, change: impl FnOnce(&mut Attributes) -> Result<(), HeaderError>) -> Self {
+        if let Ok(attributes) = &mut self.attributes
+            && let Err(error) = change(attributes)
+        {
+            self.attributes = Err(Invalid::Header(error));
+        }
+        self
+    }
+
+    async fn publish(self) -> Result<Published, PublishError> {
+        self.channel.publish_attributed(self.key, self.attributes?, self.payload).await
+    }
+
+    async fn publish_in_turn(self, neighbor_wait: Duration) -> Result<Published, PublishError> {
+        let began = Instant::now();
+        let host = self.channel.driver().host();
+        let _turn = host.turns().take(self.channel.name().map_err(Clone::clone)?).await;
+        loop {
+            let was_online = host.is_online();
+            let error = match self.clone().publish().await {
+                Err(error @ PublishError::Rejected(Rejection::HeldFull { .. })) => error,
+                Err(error @ PublishError::Store(_)) if !was_online => error,
+                result => return result,
+            };
+            let rest = neighbor_wait.saturating_sub(began.elapsed());
+            if rest.is_zero() {
+                return Err(error);
+            }
+            let online = host.watches().wait_for(|readiness| readiness.online);
+            timeout(rest, online).await.map_err(|_| error)??;
+        }
     }
 }
 
@@ -128,7 +189,9 @@ impl IntoFuture for Publish {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { channel, payload, key, attributes } = self;
-        Box::pin(async move { channel.publish_attributed(key, attributes?, payload).await })
+        match self.neighbor_wait {
+            Some(limit) => Box::pin(self.publish_in_turn(limit)),
+            None => Box::pin(self.publish()),
+        }
     }
 }

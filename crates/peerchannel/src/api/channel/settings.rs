@@ -164,6 +164,15 @@ impl Channel {
         self.driver.command(Command::TakeCustody(name.clone())).await
     }
 
+    /// Makes [`Mesh::flush`](crate::Mesh::flush) and [`flush_and_leave`](crate::Mesh::flush_and_leave) ignore this
+    /// channel's uncommitted messages. It is for a component that exchanges notices of its own and reports its own
+    /// failures, as file transfers and consumer groups do.
+    pub fn exempt_from_flush(&self) {
+        if let Ok(name) = &self.name {
+            self.driver.host().flush().exempt(name.clone());
+        }
+    }
+
     async fn replace_filter(&self, filter: Option<Box<dyn Filter>>) -> Result<(), Left> {
         match &self.name {
             Ok(name) => self.driver.replace_filter(Some(name.clone()), filter).await,

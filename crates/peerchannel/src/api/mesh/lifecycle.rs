@@ -54,6 +54,8 @@ impl Mesh {
     /// messages and values from before its own join. An enrolled member may take up to 2 s longer to renew an
     /// overdue certificate, and as long to pass on the keys of sealed channels.
     ///
+    /// [`flush_and_leave`](Self::flush_and_leave) first waits for this node's messages, as a slow link requires.
+    ///
     /// Leaving ends every handle, channel and subscription. Leaving twice is harmless. Dropping the future
     /// does not cancel leaving.
     ///

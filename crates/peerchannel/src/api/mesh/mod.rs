@@ -3,6 +3,8 @@
 // Rustdoc lists the methods in the order of these modules. Blank lines stop rustfmt from sorting them.
 mod lifecycle;
 
+mod flush;
+
 mod messaging;
 
 mod membership;

@@ -151,7 +151,12 @@ impl Actor {
         }
         if self.rng.random_bool(0.25) {
             let publishes = self.publish(&mesh).await;
-            if mesh.leave_within(COMMIT_TIMEOUT).await.is_ok() {
+            let left = if self.host.is_multiple_of(2) {
+                mesh.leave_within(COMMIT_TIMEOUT).await
+            } else {
+                mesh.flush_and_leave(COMMIT_TIMEOUT).await
+            };
+            if left.is_ok() {
                 self.oracle.succeeded(publishes);
             }
             return None;
@@ -176,7 +181,12 @@ impl Actor {
 
     async fn publish_and_commit(&mut self, mesh: &Mesh) {
         let publishes = self.publish(mesh).await;
-        if timeout(COMMIT_TIMEOUT, publishes.last().unwrap().published.committed()).await == Ok(Ok(())) {
+        let is_committed = if self.host.is_multiple_of(2) {
+            timeout(COMMIT_TIMEOUT, publishes.last().unwrap().published.committed()).await == Ok(Ok(()))
+        } else {
+            timeout(COMMIT_TIMEOUT, mesh.flush()).await == Ok(Ok(()))
+        };
+        if is_committed {
             self.oracle.succeeded(publishes);
         }
     }
@@ -186,7 +196,12 @@ impl Actor {
         for number in 0..self.rng.random_range(1..=3) {
             self.wait(100).await;
             let (at, payload) = (Instant::now(), format!("message {number} of host {}", self.host));
-            let published = mesh.channel(CHANNEL).publish(payload.clone()).await.unwrap();
+            let channel = mesh.channel(CHANNEL);
+            let published = if number == 2 {
+                channel.message(payload.clone()).wait_online(COMMIT_TIMEOUT).await.unwrap()
+            } else {
+                channel.publish(payload.clone()).await.unwrap()
+            };
             publishes.push(Publish { host: self.host, from: mesh.node_id(), at, payload, published });
         }
         publishes
