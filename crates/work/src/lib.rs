@@ -124,7 +124,9 @@ impl WorkQueue {
     #[must_use]
     pub fn new(mesh: &Mesh, channel: impl AsRef<str>) -> Self {
         let (commands, commands_in) = mpsc::channel(COMMANDS_MAX);
-        let driver = Driver::new(mesh.node_id(), mesh.channel(channel), mesh.events(), commands_in);
+        let channel = mesh.channel(channel);
+        channel.exempt_from_flush();
+        let driver = Driver::new(mesh.node_id(), channel, mesh.events(), commands_in);
         tokio::spawn(driver.run());
         Self { commands }
     }

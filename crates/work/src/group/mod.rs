@@ -21,6 +21,7 @@
 //! docs/protocol.md section 10 specifies the frames and the checkpoint.
 
 mod admin;
+mod archive;
 mod checkpoint;
 mod consumer;
 mod control;
@@ -118,6 +119,7 @@ pub struct Group {
     retry: RetryPolicy,
     start: Start,
     until_caught_up: bool,
+    requires_archive: bool,
 }
 
 /// The channels of a group, as the application wrote them.
@@ -228,6 +230,9 @@ pub enum GroupError {
     /// A change to the group is not known to be stored, for this reason. It may still take effect.
     #[error("the change is not confirmed, but may take effect: {0}")]
     Unconfirmed(String),
+    /// The group [requires an archive](Group::require_archive), and no member is one. The worker has run no job.
+    #[error("the group requires an archive of its channels, but none was found: start it")]
+    NoArchive,
 }
 
 impl GroupError {
@@ -240,7 +245,7 @@ impl GroupError {
                 "invalid"
             }
             Self::Unsaved(_) | Self::StartUnsaved | Self::Unconfirmed(_) => "unsaved",
-            Self::Incomplete | Self::LettersUnreadable(_) => "incomplete",
+            Self::Incomplete | Self::LettersUnreadable(_) | Self::NoArchive => "incomplete",
             Self::Unanswered => "unanswered",
             Self::Replaced => "replaced",
             Self::Left => "left",
@@ -263,6 +268,7 @@ struct Settings {
     dead_letters: ChannelName,
     retry: RetryPolicy,
     start: Start,
+    requires_archive: bool,
     /// When the worker joined. `start` refers to this moment, not to its election.
     joined: Instant,
 }
@@ -279,6 +285,7 @@ impl Group {
             retry: RetryPolicy::default(),
             start: Start::default(),
             until_caught_up: false,
+            requires_archive: false,
         }
     }
 
@@ -341,6 +348,27 @@ impl Group {
         self
     }
 
+    /// Makes the worker wait until an archive of its channels is a member. With
+    /// [`until_caught_up`](Self::until_caught_up) it fails instead, as [`check_archive`](Self::check_archive) does.
+    /// Default: it also works without one.
+    ///
+    /// A group's jobs and progress are in its archive. While that is down, and no running member has seen it, a worker
+    /// without this option takes the group for a new one that has nothing to do.
+    pub const fn require_archive(mut self) -> Self {
+        self.requires_archive = true;
+        self
+    }
+
+    /// Waits until this node has found the mesh, and then up to 3 s for an archive of the group's channels to appear
+    /// among the members. Cancel safe.
+    ///
+    /// # Errors
+    /// [`GroupError::NoArchive`], [`GroupError::Left`], or that of an invalid name.
+    pub async fn check_archive(&self) -> Result<(), GroupError> {
+        let names = Names::new(&self.name, self.selection.as_ref().ok_or(GroupError::NoChannel)?)?;
+        archive::check(&self.mesh, names.channels()).await
+    }
+
     /// Deletes the group's saved progress, so that its next worker begins at [`start`](Self::start). A running
     /// group saves its progress again. Dropping the future may leave a part of the progress.
     ///
@@ -370,7 +398,7 @@ impl Group {
     /// # Errors
     /// [`GroupError`] if an option is invalid, or this member lacks a right.
     pub fn join(self) -> Result<Consumer, GroupError> {
-        let Self { mesh, name, selection, dead_letters, concurrency, retry, start, until_caught_up } = self;
+        let Self { mesh, name, selection, dead_letters, concurrency, retry, start, .. } = self;
         if !(1..=JOBS_MAX).contains(&concurrency) {
             return Err(GroupError::OutOfRange { option: "concurrency", max: JOBS_MAX });
         }
@@ -381,9 +409,14 @@ impl Group {
         let dead_letters = ChannelName::new(&dead_letters.unwrap_or_else(|| names.default_dead_letters()))?;
         names.check_feedback(&dead_letters)?;
         names.check_sealing(&mesh, &dead_letters)?;
-        let settings = Settings { mesh, names, dead_letters, retry, start, joined: Instant::now() };
+        let requires_archive = self.requires_archive;
+        let settings =
+            Settings { mesh, names, dead_letters, retry, start, requires_archive, joined: Instant::now() };
         settings.check_rights(settings.mesh.rights())?;
-        Ok(Consumer::start(settings, concurrency, until_caught_up))
+        // Closing the worker reports what is not saved.
+        settings.mesh.channel(settings.names.workers()).exempt_from_flush();
+        settings.mesh.channel(settings.dead_letters.as_str()).exempt_from_flush();
+        Ok(Consumer::start(settings, concurrency, self.until_caught_up))
     }
 }
 

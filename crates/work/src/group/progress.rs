@@ -231,7 +231,9 @@ pub(super) async fn publish(
     key: Bytes,
     value: Bytes,
 ) -> Result<Published, String> {
-    mesh.channel(kind.channel(names)).publish_keyed(key, value).await.map_err(|error| error.to_string())
+    let channel = mesh.channel(kind.channel(names));
+    channel.exempt_from_flush();
+    channel.publish_keyed(key, value).await.map_err(|error| error.to_string())
 }
 
 /// Whether a message is known to outlive this node.

@@ -19,7 +19,7 @@ use super::election::{self, Election, Lineup, has_departed};
 use super::link::{self, Duplex, JOB_FRAME_MAX};
 use super::names::Names;
 use super::worker::Worker;
-use super::{GroupError, Settings};
+use super::{GroupError, Settings, archive};
 
 /// The first and the longest delay before a worker connects to its dispatcher again (a guess).
 const RECONNECT_MIN: Duration = Duration::from_millis(20);
@@ -73,8 +73,15 @@ impl Supervisor {
         let streams = settings.mesh.channel(settings.names.workers()).streams();
         let connector =
             Connector { settings: settings.clone(), worker: worker.clone(), absent, handover: Vec::new() };
-        let supervisor = Self { connector, lineup, streams, stop };
+        let mut supervisor = Self { connector, lineup, streams, stop };
         async move {
+            tokio::select! {
+                biased;
+                ready = wait_for_archive(&settings, &worker) => if let Err(error) = ready {
+                    return worker.abort(error);
+                },
+                _ = &mut supervisor.stop => return,
+            }
             let outcome = tokio::select! {
                 biased;
                 // Its subscription would skip the jobs that it may not read.
@@ -165,6 +172,17 @@ impl Supervisor {
             connector.handover = checkpoint.into_handover();
         }
         change
+    }
+}
+
+async fn wait_for_archive(settings: &Settings, worker: &Worker) -> Result<(), GroupError> {
+    let Settings { mesh, names, .. } = settings;
+    if !settings.requires_archive {
+        Ok(())
+    } else if worker.stops_when_caught_up() {
+        archive::check(mesh, names.channels()).await
+    } else {
+        archive::wait(mesh, names.channels()).await
     }
 }
 

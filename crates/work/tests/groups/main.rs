@@ -1,6 +1,7 @@
 //! Integration tests of consumer groups. They run complete nodes on a simulated network in virtual time.
 #![allow(clippy::unwrap_used, clippy::panic)] // Test helpers may panic.
 
+mod archives;
 mod management;
 mod recovery;
 mod waiting;
