@@ -94,6 +94,7 @@ mod shares;
 mod source;
 mod stall;
 mod stamp;
+mod transfers;
 mod unpack;
 mod versions;
 
@@ -107,6 +108,7 @@ use tokio::sync::mpsc;
 pub use crate::event::ContentEvent;
 pub use crate::info::{Info, Kind, ObjectId, SIZE_MAX};
 pub use crate::source::Source;
+pub use crate::transfers::{Download, Downloads, FileSender, Recipients, TransferError, Transfers};
 
 use crate::exchange::{Command, Exchange};
 
@@ -203,6 +205,7 @@ impl Contents {
     pub fn new(channel: Channel, options: ContentOptions) -> Self {
         let (commands, commands_in) = mpsc::channel(1);
         let (events_in, events) = mpsc::channel(EVENTS_MAX);
+        channel.exempt_from_flush();
         let (notices, streams) = (channel.subscribe(), channel.streams());
         let permission = channel.name().map_or(Ok(()), |name| channel.rights().check_exchange(name));
         let exchange = Exchange::new(channel, options, events_in);
