@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::fmt;
 
+use peerchannel::error::FindMemberError;
 use peerchannel::error::MissingRight;
 use peerchannel::{IdentityError, JoinError, Left, PasswordError, StartError};
 
@@ -130,5 +131,23 @@ impl From<MissingRight> for Failure {
 impl From<Left> for Failure {
     fn from(error: Left) -> Self {
         Self::runtime(with_causes(&error))
+    }
+}
+
+/// The error for the member that `--to` names.
+impl From<FindMemberError> for Failure {
+    fn from(error: FindMemberError) -> Self {
+        match error {
+            FindMemberError::Ambiguous { name, nodes, .. } => {
+                let ids: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+                let count = ids.len();
+                Self::runtime(format!(
+                    "{count} members are called {name:?}: give --to one of {}",
+                    ids.join(", ")
+                ))
+            }
+            FindMemberError::Left(left) => left.into(),
+            error => Self::runtime(error.to_string()),
+        }
     }
 }

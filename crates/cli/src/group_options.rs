@@ -20,6 +20,7 @@ pub(crate) struct GroupOptions {
     /// Takes precedence over `start`.
     pub(crate) since: Option<SystemTime>,
     pub(crate) until_caught_up: bool,
+    pub(crate) requires_archive: bool,
 }
 
 impl GroupOptions {
@@ -51,7 +52,15 @@ impl GroupOptions {
         if self.until_caught_up {
             group = group.until_caught_up();
         }
+        if self.requires_archive {
+            group = group.require_archive();
+        }
         group.join()
+    }
+
+    /// See [`Group::check_archive`].
+    pub(crate) async fn check_archive(&self, mesh: &Mesh) -> Result<(), GroupError> {
+        select(Group::new(mesh, &self.name), &self.channels).check_archive().await
     }
 }
 

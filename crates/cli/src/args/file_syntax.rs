@@ -10,7 +10,7 @@ use toml::{Table, Value};
 
 use super::layer::{Layer, flag, is_switch, option_of, parse};
 use super::paths::resolve_beside_config;
-use super::tuning::{KEYS, Tuned, suggestions};
+use super::tuning::{Tuned, keys, suggestions};
 use super::unknown_key::unknown_key;
 use super::{default_file, service};
 use crate::failure::Failure;
@@ -165,7 +165,7 @@ fn number(name: &str, value: &Value) -> Result<String, String> {
         Value::Float(seconds) => seconds.to_string(),
         value => scalar(name, value)?.to_string_lossy().into_owned(),
     };
-    if !KEYS.iter().any(|key| key.name == name.replace('-', "_")) {
+    if !keys().any(|key| key.name() == name.replace('-', "_")) {
         return Err(unknown_in_file(name));
     }
     let typed = format!("{name}={value}");

@@ -1,14 +1,14 @@
 //! `config`: prints a documented template or the effective configuration.
 //!
 //! Both are derived from the parser's own definitions: the options of [`Layer`] with their help, and the
-//! tuning parameters in [`KEYS`].
+//! tuning parameters in [`keys`].
 
 use clap::{Arg, ArgAction, CommandFactory as _};
 use peerchannel::Config;
 use toml::{Table, Value};
 
 use crate::LOG_DEFAULT;
-use crate::args::tuning::KEYS;
+use crate::args::tuning::{keys, value_text};
 use crate::args::{ConfigCommand, Layer, MeshOptions, Settings, admits, is_switch, service};
 use crate::failure::Failure;
 use crate::output::say;
@@ -61,9 +61,9 @@ fn default_text() -> Result<String, Failure> {
         }
     }
     text += "\n\n### Advanced parameters. Defaults adjust to fit the values that are set.\n\n[tuning]\n";
-    for key in KEYS {
-        let about = comment(&format!("{}. Must be {}.", key.about, key.must));
-        text += &format!("\n{about}#{} = {}\n", key.name, key.value(&config));
+    for key in keys() {
+        let about = comment(&format!("{}. Must be {}.", key.about(), key.range()));
+        text += &format!("\n{about}#{} = {}\n", key.name(), value_text(key, &config));
     }
     Ok(text)
 }
@@ -110,15 +110,15 @@ fn shown(options: MeshOptions, settings: &Settings) -> Result<String, Failure> {
         text += &line(&format!("{}.{key}", service::TABLE), &value.to_string(), "file");
     }
     text += "\n[tuning]\n";
-    for key in KEYS {
+    for key in keys() {
         let value = key.value(&config);
-        let sets = |layer: &Layer| layer.mesh.tuning.iter().any(|tuned| tuned.name == key.name);
+        let sets = |layer: &Layer| layer.mesh.tuning.iter().any(|tuned| tuned.0.name() == key.name());
         let source = match sources.iter().find(|(_, layer)| sets(layer)) {
             Some((source, _)) => *source,
             None if value == key.value(&Config::default()) => "default",
             None => "derived from other values",
         };
-        text += &line(key.name, &value.to_string(), source);
+        text += &line(key.name(), &value_text(key, &config), source);
     }
     Ok(text)
 }

@@ -35,9 +35,6 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
 /// alone. Most meshes are found within a second.
 const ALONE_AFTER: Duration = Duration::from_secs(3);
 
-/// How long a worker whose group has used an archive waits for one to appear among the members (a guess).
-const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(3);
-
 const ARCHIVE_REPLACED: &str = "the group's archive was replaced by one without its progress, so unfinished jobs may be \
                                 missing: start the old one too, if its folder still exists";
 
@@ -170,15 +167,9 @@ async fn prepare(mesh: &Mesh, group: &GroupOptions, mark: &ArchiveMark) -> Resul
         }
     } else if group.until_caught_up
         && let Err(failure) = mark.check_unset()
+        && group.check_archive(mesh).await == Err(GroupError::NoArchive)
     {
-        mesh.wait_members().await?;
-        let began = tokio::time::Instant::now();
-        while !mesh.has_archive_for(&group.channels) {
-            if began.elapsed() > ARCHIVE_TIMEOUT {
-                return Err(failure);
-            }
-            tokio::time::sleep(ARCHIVE_TIMEOUT / 100).await;
-        }
+        return Err(failure);
     }
     Ok(())
 }
@@ -210,6 +201,8 @@ fn group_options(args: &ConsumeArgs) -> Result<GroupOptions, Failure> {
         start: args.start,
         since: args.since,
         until_caught_up: args.until_caught_up,
+        // `prepare` checks for it, if the group has used one.
+        requires_archive: false,
     })
 }
 

@@ -262,9 +262,11 @@ async fn publish_all(
             }
         };
         let message = (ledger.read, payload);
+        // Without an outbox, the ledger gives up on the buffered messages, and names them.
+        let neighbor_wait = if ledger.has_outbox { time_limit } else { Duration::MAX };
         let published = tokio::select! {
             biased;
-            published = publish(mesh, channel, message, (lane, template), time_limit) => published,
+            published = publish(channel, message, (lane, template), neighbor_wait) => published,
             why = ledger.stalled(mesh, time_limit) => return Some(why),
         };
         match published {
@@ -336,31 +338,20 @@ fn unacknowledged(time_limit: Duration) -> String {
     )
 }
 
-/// Publishes the message at position `number` of the input. If the offline buffer is full, waits for a first
-/// link and retries.
+/// Publishes the message at position `number` of the input.
 async fn publish(
-    mesh: &Mesh,
     channel: &Channel,
     (number, payload): (u64, Vec<u8>),
     (lane, template): (Lane, &Template),
-    time_limit: Duration,
+    neighbor_wait: Duration,
 ) -> Result<Option<Published>, PublishError> {
     let payload = peerchannel::Bytes::from(payload);
     match lane {
         Lane::Local(hops) => channel.publish_hop_limited(hops, payload).await.map(|_| None),
         Lane::Volatile => channel.publish_volatile(template.key.clone(), payload).await.map(|_| None),
-        Lane::Reliable => loop {
-            match template.message(channel, number, payload.clone()).await {
-                Err(PublishError::Rejected(PublishRejectReason::HeldFull { .. })) => {
-                    mesh.wait_online().await?;
-                }
-                // With a neighbor, the message is sent without the outbox.
-                Err(error @ PublishError::Store(_)) => {
-                    timeout(time_limit, mesh.wait_online()).await.map_err(|_| error)??;
-                }
-                published => return published.map(Some),
-            }
-        },
+        Lane::Reliable => {
+            template.message(channel, number, payload).wait_online(neighbor_wait).await.map(Some)
+        }
     }
 }
 

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use peerchannel::error::MissingRight;
-use peerchannel::{ChannelName, MemberStatus, Mesh, MeshEvent, MeshName, NodeId, Ticket};
+use peerchannel::error::{FindMemberError, MissingRight};
+use peerchannel::{ChannelName, Mesh, MeshEvent, MeshName, NodeId, Ticket};
 use peerchannel_content::{ContentEvent, ContentOptions, Contents, Kind, Source};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -276,30 +276,13 @@ async fn find(mesh: &Mesh, member: &str) -> Result<NodeId, Failure> {
     if let Ok(node) = member.parse() {
         return Ok(node);
     }
-    let mut reported = false;
-    loop {
-        let members = mesh.wait_members().await?;
-        let named: Vec<NodeId> = members
-            .iter()
-            .filter(|other| !other.own && other.status == MemberStatus::Alive && other.name.matches(member))
-            .map(|member| member.node)
-            .collect();
-        match named.as_slice() {
-            [node] => return Ok(*node),
-            [] => {
-                if !std::mem::replace(&mut reported, true) {
-                    output::tell(&format!("waiting for a member called {member:?}"));
-                }
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
-            _ => {
-                let ids: Vec<String> = named.iter().map(ToString::to_string).collect();
-                return Err(Failure::runtime(format!(
-                    "{} members are called {member:?}: give --to one of {}",
-                    named.len(),
-                    ids.join(", ")
-                )));
-            }
+    mesh.wait_members().await?;
+    let lookup = mesh.find_member(member);
+    match lookup.clone().within(Duration::ZERO).await {
+        Err(FindMemberError::Unknown { .. }) => {
+            output::tell(&format!("waiting for a member called {member:?}"));
         }
+        found => return Ok(found?.node),
     }
+    Ok(lookup.within(Duration::MAX).await?.node)
 }

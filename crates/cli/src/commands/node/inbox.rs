@@ -177,7 +177,7 @@ impl Inbox {
         channels: &Channels,
         start: Start,
     ) -> Result<(), String> {
-        let subscription = start.apply(self.open(mesh, channels)?);
+        let subscription = self.open(mesh, channels)?.start(start.into());
         let subscription = subscription.await.map_err(|error| error.to_string())?;
         self.selection.subscribe(channels)?;
         self.remove_covered(channels);

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use peerchannel::{Left, MemberInfo, MemberStatus, Mesh, NodeId, Replies, Reply, RequestError};
+use peerchannel::error::FindMemberError;
+use peerchannel::{MemberInfo, Mesh, NodeId, Replies, Reply, RequestError};
 use tokio::time::{Instant, timeout};
 
 use super::command::{OutgoingRequest, Recipients};
@@ -12,10 +13,7 @@ use crate::json::{Body, Line, MemberFailure, MemberReply, Reference, RequestLine
 /// Why a request has no reply.
 enum Unanswered {
     Request(RequestError),
-    /// No member had this name within the timeout.
-    UnknownName(String, Duration),
-    /// Several members have this name.
-    AmbiguousName(String, Vec<NodeId>),
+    Member(FindMemberError),
 }
 
 impl<E: Into<RequestError>> From<E> for Unanswered {
@@ -33,14 +31,7 @@ pub(super) async fn send(mesh: Mesh, request: OutgoingRequest, reference: Option
                 Line::error_because(reference, "request", request_reason_word(&error), &detail(&error));
             return line.with_code(error.code()).text();
         }
-        Err(Unanswered::UnknownName(name, waited)) => {
-            ("unknown_member", format!("no member called {name:?} appeared within {}", duration_text(waited)))
-        }
-        Err(Unanswered::AmbiguousName(name, nodes)) => {
-            let ids: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-            let ids = ids.join(", ");
-            ("ambiguous_name", format!("{} members are called {name:?}: use one of {ids}", nodes.len()))
-        }
+        Err(Unanswered::Member(error)) => (error.code(), lookup_detail(&error)),
     };
     Line::error_because(reference, "request", reason, &detail).text()
 }
@@ -56,10 +47,7 @@ async fn exchange(
     let remaining = || within.saturating_sub(began.elapsed());
     let (from, body) = match recipients {
         Recipients::One(member) => {
-            let Ok(node) = timeout(within, find(mesh, &member)).await else {
-                return Err(Unanswered::UnknownName(member, within));
-            };
-            let node = node?;
+            let node = find(mesh, &member, within).await?;
             (node, channel.request(node, payload).within(remaining()).await?)
         }
         Recipients::Any { failover } => {
@@ -82,27 +70,27 @@ async fn exchange(
 }
 
 /// Returns the id in `member`, or waits for another active member with that name.
-async fn find(mesh: &Mesh, member: &str) -> Result<NodeId, Unanswered> {
+async fn find(mesh: &Mesh, member: &str, within: Duration) -> Result<NodeId, Unanswered> {
     if let Ok(node) = member.parse() {
         return Ok(node);
     }
-    // Only the complete list shows whether the name is ambiguous.
-    mesh.wait_members().await?;
-    let mut events = mesh.events();
-    loop {
-        let is_meant = |other: &&MemberInfo| {
-            !other.own
-                && other.status == MemberStatus::Alive
-                && !other.suspended
-                && other.name.matches(member)
-        };
-        let nodes: Vec<NodeId> =
-            mesh.members().await?.iter().filter(is_meant).map(|other| other.node).collect();
-        match nodes[..] {
-            [] => drop(events.next().await.ok_or(Left)?),
-            [node] => return Ok(node),
-            _ => return Err(Unanswered::AmbiguousName(member.to_owned(), nodes)),
+    match mesh.find_member(member).skip_suspended().within(within).await {
+        Ok(member) => Ok(member.node),
+        Err(FindMemberError::Left(left)) => Err(left.into()),
+        Err(error) => Err(Unanswered::Member(error)),
+    }
+}
+
+fn lookup_detail(error: &FindMemberError) -> String {
+    match error {
+        FindMemberError::Unknown { name, within, .. } => {
+            format!("no member called {name:?} appeared within {}", duration_text(*within))
         }
+        FindMemberError::Ambiguous { name, nodes, .. } => {
+            let ids: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+            format!("{} members are called {name:?}: use one of {}", ids.len(), ids.join(", "))
+        }
+        error => error.to_string(),
     }
 }
 

@@ -41,7 +41,7 @@ pub(super) async fn run(
     let is_keyed = !input.1.key.is_empty();
     let mut stop_input = stop.clone();
     let work = async {
-        let last = accept((mesh, channel), input, (time_limit, &mut stop_input), &mut accepted).await?;
+        let last = accept(channel, input, (time_limit, &mut stop_input), &mut accepted).await?;
         let drain = Drain { mesh, time_limit, others: Some((inherited, turns)) };
         let is_drained = drain.run(last.as_ref()).await?;
         let Some(value) = last.filter(|_| is_drained && is_keyed) else { return Ok(is_drained) };
@@ -127,7 +127,7 @@ pub(super) async fn send_all(
 /// Publishes the input and returns the last accepted message. Stops at the first rejected message, so that
 /// the accepted messages are a prefix of the input.
 async fn accept(
-    (mesh, channel): (&Mesh, &Channel),
+    channel: &Channel,
     (mut source, template): (Source, &Template),
     (time_limit, stop): (Duration, &mut Stop),
     accepted: &mut u64,
@@ -140,7 +140,7 @@ async fn accept(
     } {
         let result = match line {
             InputLine::Bytes(payload) => {
-                publish(mesh, channel, (*accepted + 1, payload), (Lane::Reliable, template), time_limit)
+                publish(channel, (*accepted + 1, payload), (Lane::Reliable, template), time_limit)
                     .await
                     .map_err(|error| error.to_string())
             }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use peerchannel::error::FindMemberError;
 use peerchannel::{Bytes, Channel, Mesh, NodeId, RequestError};
-use tokio::time::{sleep, timeout};
 
-use super::{NAMED_MAX, POLL, name_of, present_members};
+use super::name_of;
 use crate::args::duration_text;
 use crate::failure::Failure;
 use crate::printable::printable;
@@ -42,11 +42,14 @@ impl Target {
 
     /// Waits for the member with the name or id `to`, and sends all later requests to it.
     pub(super) async fn select_member(&mut self, to: &str, within: Duration) -> Result<(), Failure> {
-        let Ok(found) = timeout(within, find_member(&self.mesh, to)).await else {
-            let waited = duration_text(self.timeout);
-            return Err(Failure::runtime(format!("no reply within {waited}: {to:?} is not in the mesh")));
-        };
-        self.member = Some(found?);
+        match self.mesh.find_member(to).skip_suspended().within(within).await {
+            Ok(member) => self.member = Some(member.node),
+            Err(FindMemberError::Unknown { .. }) => {
+                let waited = duration_text(self.timeout);
+                return Err(Failure::runtime(format!("no reply within {waited}: {to:?} is not in the mesh")));
+            }
+            Err(error) => return Err(error.into()),
+        }
         Ok(())
     }
 
@@ -98,27 +101,5 @@ pub(super) fn cause(error: &RequestError) -> String {
             "no answer yet; it may have handled the request; try a longer --timeout".to_owned()
         }
         error => printable(&error.to_string()),
-    }
-}
-
-async fn find_member(mesh: &Mesh, to: &str) -> Result<NodeId, Failure> {
-    loop {
-        let mut members = present_members(mesh).await?;
-        members.retain(|member| match to.parse::<NodeId>() {
-            Ok(node) => member.node == node,
-            Err(_) => member.name.matches(to) || member.node.short() == to,
-        });
-        match &members[..] {
-            [] => sleep(POLL).await,
-            [member] => return Ok(member.node),
-            _ => {
-                let ids: Vec<_> =
-                    members.iter().take(NAMED_MAX).map(|member| member.node.to_string()).collect();
-                let (count, ids) = (members.len(), ids.join(", "));
-                return Err(Failure::runtime(format!(
-                    "{count} members are called {to:?}: give --to one of {ids}"
-                )));
-            }
-        }
     }
 }

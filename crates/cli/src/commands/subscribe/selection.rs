@@ -12,8 +12,7 @@ use std::task::{Context, Poll};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use peerchannel::{
-    ChannelName, ChannelPattern, Channels, Cursor, Gap, History, HistoryError, Incoming, Mesh, Message,
-    Subscription,
+    ChannelName, ChannelPattern, Channels, Cursor, Gap, Incoming, Mesh, Message, Subscription, channel,
 };
 
 use crate::args::selected_pattern;
@@ -30,13 +29,12 @@ pub(crate) enum Start {
     Latest,
 }
 
-impl Start {
-    /// Makes a subscription start here.
-    pub(crate) async fn apply(self, subscription: Subscription) -> Result<Subscription, HistoryError> {
-        match self {
-            Self::Last(count) => subscription.history(History::Last(count)).await,
-            Self::Since(time) => subscription.history_since(time).await,
-            Self::Latest => subscription.history(History::Latest).await,
+impl From<Start> for channel::Start {
+    fn from(start: Start) -> Self {
+        match start {
+            Start::Last(count) => Self::last(count),
+            Start::Since(time) => Self::time(time),
+            Start::Latest => Self::latest(),
         }
     }
 }
@@ -108,13 +106,8 @@ impl Selection {
             Self::All => mesh.subscribe_all(),
         }
         .lossless();
-        let begun = match (cursor, start) {
-            (Some(cursor), Some(Start::Latest)) => subscription.resume_latest(cursor).await,
-            (Some(cursor), _) => subscription.history(History::From(cursor)).await,
-            (None, Some(start)) => start.apply(subscription).await,
-            (None, None) => Ok(subscription),
-        };
-        begun.map_err(|error| Failure::runtime(error.to_string()))
+        let start = start.map_or_default(channel::Start::from).or_resume(cursor);
+        subscription.start(start).await.map_err(|error| Failure::runtime(error.to_string()))
     }
 }
 

@@ -108,6 +108,7 @@ struct WrittenConsume {
     start: Option<StartAt>,
     since: Option<Value>,
     until_caught_up: Option<bool>,
+    require_archive: Option<bool>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -355,6 +356,7 @@ impl WrittenConsume {
             start: self.start,
             since: self.since.as_ref().map(since).transpose()?,
             until_caught_up: self.until_caught_up.unwrap_or(false),
+            requires_archive: self.require_archive.unwrap_or(false),
         }))
     }
 }
