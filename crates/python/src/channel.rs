@@ -1,28 +1,28 @@
 //! The Python classes for a channel and for the receipt of a published message.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, SystemTime};
 
-use peerchannel::channel::Publish;
-use peerchannel::error::PublishRejectReason;
-use peerchannel::{Bytes, ChannelName, PublishError};
+use peerchannel::Bytes;
 use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
+use crate::arena::Arena;
 use crate::arguments::{Buffer, Concurrency, Count, Options, Payload, Seconds};
 use crate::failure::Failure;
 use crate::headers::HeadersArgument;
+use crate::joined::Joined;
+use crate::lock;
 use crate::members::Recipient;
-use crate::mesh::Joined;
 use crate::pending::{Pending, within};
 use crate::receiver::{Receiver, Source};
-use crate::request;
+use crate::reply;
 use crate::runtime::{Local, Runtime};
 use crate::subscription::Since;
-use crate::turns::Turn;
+use crate::values::converted_by_pyo3;
 
 /// How long `publish` waits for a first neighbor when the buffer for messages published offline is full. It
 /// equals the library's default connect timeout.
@@ -35,31 +35,7 @@ pub(crate) struct Channel(Local<Arc<Shared>>);
 struct Shared {
     joined: Arc<Joined>,
     channel: peerchannel::Channel,
-    name: ChannelName,
-    turn: Arc<Turn>,
-}
-
-impl Shared {
-    fn receipt(&self, runtime: &'static Runtime, published: peerchannel::Published) -> Published {
-        let published = Arc::new(published);
-        self.joined.ledger.record(&self.name, &published);
-        Published::new(runtime, published)
-    }
-
-    /// Publishes a message, in call order. If the offline buffer is full, waits for a first neighbor, because
-    /// a script can fill that buffer before a link comes up.
-    async fn publish(&self, message: Publish) -> Result<peerchannel::Published, PublishError> {
-        // Counted from the call, so that the waits of queued publishers do not add up.
-        let called = Instant::now();
-        let _turn = self.turn.take().await;
-        match message.clone().await {
-            Err(PublishError::Rejected(PublishRejectReason::HeldFull { .. })) => {}
-            result => return result,
-        }
-        // If this times out, the second attempt reports that the buffer is still full.
-        let _ = timeout_at(called + NEIGHBOR_WAIT, self.joined.mesh.wait_online()).await;
-        message.await
-    }
+    arena: Mutex<Arena>,
 }
 
 impl Channel {
@@ -68,9 +44,8 @@ impl Channel {
         joined: Arc<Joined>,
         channel: peerchannel::Channel,
     ) -> Result<Self, Failure> {
-        let name = channel.name().map_err(Failure::invalid)?.clone();
-        let turn = joined.turns.of(&name);
-        Ok(Self(Local::new(runtime, Arc::new(Shared { joined, channel, name, turn }))))
+        channel.name().map_err(Failure::invalid)?;
+        Ok(Self(Local::new(runtime, Arc::new(Shared { joined, channel, arena: Mutex::default() }))))
     }
 }
 
@@ -93,21 +68,19 @@ impl Channel {
         let (shared, runtime) = (self.0.get()?, self.0.runtime());
         let (key, payload) = (key.unwrap_or_default().0, payload.as_bytes()?);
         let is_plain = key.is_empty() && id.is_none() && headers.is_none() && due.is_none();
-        let payload = if let Some(mut arena) = shared.turn.try_take().filter(|_| is_plain) {
+        let payload = if is_plain {
             // Fast path, which needs neither a future nor the runtime. Keyed values skip it, since they may
             // have to wait for their timestamp, and `publish_now` takes no id or headers.
-            let payload = arena.copy(payload);
-            let accepted = shared.channel.publish_now(&key, &payload);
-            drop(arena);
-            match accepted {
-                Ok(Some(published)) => return shared.receipt(runtime, published).into_bound_py_any(py),
-                Ok(None) | Err(PublishError::Rejected(PublishRejectReason::HeldFull { .. })) => payload,
-                Err(error) => return Err(Failure::from(error).into()),
+            let payload = lock(&shared.arena).copy(payload);
+            // The general path reports any error.
+            if let Ok(Some(published)) = shared.channel.publish_now(&key, &payload) {
+                return Published::new(runtime, published).into_bound_py_any(py);
             }
+            payload
         } else {
             Bytes::copy_from_slice(payload)
         };
-        let mut message = shared.channel.message(payload).key(key);
+        let mut message = shared.channel.message(payload).key(key).wait_online(NEIGHBOR_WAIT);
         if let Some(id) = id {
             message = message.id(id);
         }
@@ -122,11 +95,8 @@ impl Channel {
             }
             None => {}
         }
-        let shared = shared.clone();
         let mut publishing =
-            Box::pin(
-                async move { Ok::<_, Failure>(shared.receipt(runtime, shared.publish(message).await?)) },
-            );
+            Box::pin(async move { Ok::<_, Failure>(Published::new(runtime, message.await?)) });
         // Poll once now, so that this call joins the channel's queue in call order.
         let first = {
             let _context = runtime.enter();
@@ -169,21 +139,20 @@ impl Channel {
             let reply = if let Some(to) = to {
                 let began = Instant::now();
                 let from = to.resolve(&shared.joined.mesh, timeout).await?;
-                let rest =
-                    request::find_members(&shared.joined, limit.saturating_sub(began.elapsed())).await?;
+                let rest = reply::find_members(&shared.joined, limit.saturating_sub(began.elapsed())).await?;
                 shared
                     .channel
                     .request(from, payload.0)
                     .within(rest)
                     .await
-                    .map(|body| request::Reply { from, body })
+                    .map(|body| reply::Reply { from, body })
             } else {
-                let rest = request::find_members(&shared.joined, limit).await?;
+                let rest = reply::find_members(&shared.joined, limit).await?;
                 let request = shared.channel.request_any(payload.0).within(rest);
                 let request = if no_failover { request.no_failover() } else { request };
-                request.await.map(request::Reply::from)
+                request.await.map(reply::Reply::from)
             };
-            reply.map_err(|error| request::failure(error, limit))
+            reply.map_err(|error| reply::failure(error, limit))
         }))
     }
 
@@ -195,7 +164,7 @@ impl Channel {
     ) -> PyResult<Pending> {
         let (shared, limit) = (self.0.get()?.clone(), Seconds::or_max(timeout));
         Ok(Pending::spawn(self.0.runtime(), async move {
-            let rest = request::find_members(&shared.joined, limit).await?;
+            let rest = reply::find_members(&shared.joined, limit).await?;
             let request = shared.channel.request_all(payload.0).within(rest);
             Ok(match quorum {
                 Some(Count(quorum)) => request.quorum(quorum).await?,
@@ -219,15 +188,17 @@ impl Channel {
 /// The receipt for an accepted message.
 #[pyclass(frozen, module = "peerchannel._native")]
 pub(crate) struct Published {
-    message: Local<Arc<peerchannel::Published>>,
+    message: Local<peerchannel::Published>,
     #[pyo3(get)]
     epoch: u64,
     #[pyo3(get)]
     sequence: u64,
 }
 
+converted_by_pyo3!(Published);
+
 impl Published {
-    fn new(runtime: &'static Runtime, message: Arc<peerchannel::Published>) -> Self {
+    fn new(runtime: &'static Runtime, message: peerchannel::Published) -> Self {
         let (epoch, sequence) = (message.epoch.get(), message.sequence.get());
         Self { message: Local::new(runtime, message), epoch, sequence }
     }

@@ -14,10 +14,12 @@ use crate::headers;
 use crate::pending::{Pending, within};
 use crate::runtime::{Local, Runtime};
 use crate::subscription::Since;
-use crate::values::{ToPython, dict, value};
+use crate::values::{ToPython, converted_by_pyo3, dict, value};
 
 #[pyclass(frozen, module = "peerchannel._native")]
 pub(crate) struct GroupAdmin(Local<peerchannel_work::GroupAdmin>);
+
+converted_by_pyo3!(GroupAdmin);
 
 impl GroupAdmin {
     pub(crate) async fn find(

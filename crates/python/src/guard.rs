@@ -16,7 +16,6 @@ use pyo3::intern;
 use pyo3::prelude::*;
 
 use crate::lock;
-use crate::message::Message;
 
 type Undo = Mutex<Option<Box<dyn FnOnce() + Send>>>;
 
@@ -56,26 +55,23 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// Attaches a guard to `item`, which is a `Message` or a `Guarded`.
+    /// Creates the guard of the item that this thread is receiving.
     ///
     /// This releases the undo action of the thread's previous item, which has arrived by now. An application that
     /// keeps its items therefore does not keep their undo state.
-    pub(crate) fn attach(
-        item: &Bound<'_, PyAny>,
-        site: CallSite,
-        undo: impl FnOnce() + Send + 'static,
-    ) -> PyResult<()> {
+    pub(crate) fn new(site: CallSite, undo: impl FnOnce() + Send + 'static) -> Self {
         let guard = Self { site, undo: Arc::new(Mutex::new(Some(Box::new(undo)))) };
         if let Some(previous) = LATEST.replace(Arc::downgrade(&guard.undo)).upgrade() {
             let _released = lock(&previous).take();
         }
-        if let Ok(message) = item.cast::<Message>() {
-            message.get().set_guard(guard);
-            return Ok(());
-        }
+        guard
+    }
+
+    /// Attaches this guard to a `Guarded`.
+    pub(crate) fn attach(self, item: &Bound<'_, PyAny>) -> PyResult<()> {
         // `object.__setattr__` also works on a frozen dataclass.
         let py = item.py();
-        let arguments = (item, intern!(py, "_guard"), guard);
+        let arguments = (item, intern!(py, "_guard"), self);
         py.get_type::<PyAny>().call_method1(intern!(py, "__setattr__"), arguments).map(drop)
     }
 }

@@ -5,7 +5,9 @@ use std::path::PathBuf;
 
 use peerchannel::channel::Channels;
 use peerchannel::error::ParseAddressError;
-use peerchannel::options::{Cache, TrustedProxy, WebSocketOptions, WebSocketUrl, parse_address};
+use peerchannel::options::{
+    Cache, Setting, SettingKey, SettingValue, TrustedProxy, WebSocketOptions, WebSocketUrl, parse_address,
+};
 use peerchannel::{CertificateFiles, ChannelPattern, Config, Join, Limits, Role, StoreOptions};
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
@@ -34,8 +36,6 @@ pub(crate) fn join(py: Python<'_>, options: Bound<'_, PyDict>) -> PyResult<Pendi
     let (listen, advertise) = (options.get::<Address>("listen")?, options.list::<Address>("advertise")?);
     let listener = options.fields("websocket", "WebSocket")?.as_ref().map(Listener::new).transpose()?;
     options.get::<Seconds>("leave_timeout")?;
-    let has_store =
-        options.fields("store", "Store")?.is_some() || options.get::<PathBuf>("outbox")?.is_some();
     let start = move || {
         configure.add(Join::listen, listen.map(|address| address.resolve("listen")).transpose()?);
         configure.add(Join::websocket, listener.map(Listener::resolve).transpose()?);
@@ -55,7 +55,7 @@ pub(crate) fn join(py: Python<'_>, options: Bound<'_, PyDict>) -> PyResult<Pendi
     Ok(Pending::spawn(runtime, async move {
         let join = tokio::task::spawn_blocking(start).await??;
         let _forks = runtime.ports().delay_forks().await;
-        Ok(Mesh::new(runtime, join.await?, has_store))
+        Ok(Mesh::new(runtime, join.await?))
     }))
 }
 
@@ -112,44 +112,23 @@ fn configuration(options: &Options<'_>) -> PyResult<Steps> {
 fn config(settings: &Bound<'_, PyDict>) -> PyResult<Config> {
     let low_power = settings.get_item("low_power")?.map(|value| named("low_power", &value)).transpose()?;
     let mut config = if low_power == Some(true) { Config::low_power() } else { Config::default() };
-    for (key, value) in settings {
-        let key: String = named("config", &key)?;
-        let count = || named(&key, &value).map(|Count(count)| count);
-        let seconds = || named(&key, &value).map(|Seconds(seconds)| seconds);
-        let flag = || named(&key, &value);
-        match key.as_str() {
-            "low_power" => {}
-            "low_power_connections" => config.low_power_connections = flag()?,
-            "standalone" => config.mesh.standalone = flag()?,
-            "selective" => config.mesh.selective = flag()?,
-            "intermittent" => config.mesh.intermittent = flag()?,
-            "subscription_bytes" => config.subscription_bytes = count()?,
-            "subscription_items" => config.subscription_items = count()?,
-            "diagnostics" => config.diagnostics = flag()?,
-            "max_message" => config.mesh.max_message = count()?,
-            "origin_auth" => config.mesh.origin_auth = flag()?,
-            "neighbors_low" => config.mesh.neighbors_low = count()?,
-            "neighbors_target" => config.mesh.neighbors_target = count()?,
-            "neighbors_high" => config.mesh.neighbors_high = count()?,
-            "dialable_high" => config.mesh.dialable_high = count()?,
-            "retention_bytes" => config.mesh.retention_bytes = count()?,
-            "hold_back_bytes" => config.mesh.hold_back_bytes = count()?,
-            "publish_window_bytes" => config.mesh.publish_window_bytes = count()?,
-            "held_alone_bytes" => config.mesh.held_alone_bytes = count()?,
-            "streams_max" => config.mesh.streams_max = count()?,
-            "members_max" => config.mesh.members_max = count()?,
-            "min_rate" => config.mesh.min_rate = count()?,
-            "slow_after" => config.mesh.slow_after = seconds()?,
-            "connect_timeout" => config.mesh.connect_timeout = seconds()?,
-            "resolve_interval" => config.mesh.resolve_interval = seconds()?,
-            "repair_limit" => config.mesh.repair_limit = seconds()?,
-            _ => {
-                return Err(PyValueError::new_err(format!(
-                    "config: {key:?} is not a key of peerchannel.Config"
-                )));
-            }
+    let mut parsed = Vec::new();
+    for (name, value) in settings {
+        let name: String = named("config", &name)?;
+        if name == "low_power" {
+            continue;
         }
+        let key = SettingKey::find(&name).map_err(|_| {
+            PyValueError::new_err(format!("config: {name:?} is not a key of peerchannel.Config"))
+        })?;
+        let text = match key.value(&config) {
+            SettingValue::Switch(_) => named::<bool>(&name, &value)?.to_string(),
+            SettingValue::Time(_) => named::<Seconds>(&name, &value)?.0.as_secs_f64().to_string(),
+            _ => named::<Count<usize>>(&name, &value)?.0.to_string(),
+        };
+        parsed.push(Setting::new(&name, &text).map_err(Failure::invalid)?);
     }
+    config.apply(&parsed);
     Ok(config)
 }
 

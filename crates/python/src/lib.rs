@@ -10,6 +10,7 @@
 
 mod failure;
 mod fork;
+mod ports;
 mod runtime;
 
 mod pending;
@@ -24,23 +25,26 @@ mod values;
 
 mod answers;
 mod channel;
+mod claim;
+mod download;
 mod files;
 mod group;
 mod group_admin;
 mod guard;
+mod job;
 mod join;
-mod leave;
+mod joined;
 mod log;
 mod members;
 mod mesh;
 mod mqtt;
 mod permissions;
 mod receiver;
+mod reply;
 mod request;
 mod secrets;
 mod store_folder;
 mod subscription;
-mod turns;
 mod work;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -50,11 +54,13 @@ mod _native {
     #[pymodule_export]
     use crate::{
         channel::{Channel, Published},
+        claim::Claim,
         failure::begin_exit,
         files::Files,
         fork::{Pause, before_fork},
-        group::{Consumer, Job},
+        group::Consumer,
         group_admin::GroupAdmin,
+        job::Job,
         join::join,
         log::Log,
         mesh::Mesh,
@@ -67,7 +73,7 @@ mod _native {
         runtime::{after_fork, runtime_marker},
         store_folder::StoreFolder,
         wakeups::Wakeups,
-        work::{Claim, WorkQueue},
+        work::WorkQueue,
     };
 
     #[pymodule_export]

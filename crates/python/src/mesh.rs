@@ -2,39 +2,30 @@
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel::{Channels, Events, Left};
+use peerchannel::Channels;
 use peerchannel_content::ContentOptions;
+use peerchannel_mqtt::BrokerOptions;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use tokio::sync::OnceCell;
 
-use crate::answers::Answers;
 use crate::arguments::{Count, Options, Payload, Seconds};
 use crate::channel::Channel;
 use crate::failure::Failure;
-use crate::files::{Exchanges, Files};
-use crate::fork::Port;
-use crate::group::{Consumer, Consumers};
+use crate::files::Files;
+use crate::group::Consumer;
 use crate::group_admin::GroupAdmin;
-use crate::leave::Ledger;
-use crate::lock;
-use crate::members::{self, Recipient};
+use crate::joined::Joined;
+use crate::members::Recipient;
 use crate::mqtt;
 use crate::pending::{Pending, within};
 use crate::permissions::{Invitation, parse_rights};
 use crate::receiver::{Receiver, Source};
 use crate::runtime::{Local, Runtime};
-use crate::turns::Turns;
-use crate::values::ToPython;
-use crate::work::{Queues, WorkQueue};
-
-/// How long leaving the mesh waits for replies to requests that are still being sent, and for the results
-/// of jobs to be saved. It allows for a few round trips, and applies even if no `leave_timeout` is set.
-const ANSWER_WAIT: Duration = Duration::from_secs(1);
+use crate::values::{ToPython, converted_by_pyo3};
+use crate::work::WorkQueue;
 
 /// A joined mesh.
 #[pyclass(frozen, module = "peerchannel._native")]
@@ -54,63 +45,10 @@ pub(crate) struct Mesh {
     sealed_channels: Vec<String>,
 }
 
-/// The state that a mesh shares with its channels and operations.
-pub(crate) struct Joined {
-    pub(crate) mesh: peerchannel::Mesh,
-    pub(crate) ledger: Ledger,
-    pub(crate) answers: Arc<Answers>,
-    pub(crate) turns: Arc<Turns>,
-    pub(crate) consumers: Consumers,
-    pub(crate) exchanges: Exchanges,
-    pub(crate) queues: Queues,
-    pub(crate) mqtt: mqtt::Slot,
-    /// The event subscription that began at the join. The first call of `events` takes it.
-    first_events: Mutex<Option<Events>>,
-    members_known: OnceCell<()>,
-    is_left: AtomicBool,
-    /// `None` once the node has released its port.
-    port: Mutex<Option<Port>>,
-}
-
-impl Joined {
-    /// Waits for the first member list. Cancel safe.
-    pub(crate) async fn members_known(&self) -> Result<(), Left> {
-        self.members_known.get_or_try_init(async || self.mesh.wait_members().await.map(drop)).await.copied()
-    }
-
-    /// Fails if the node has left the mesh. Some library calls need this check because they would return an
-    /// empty stream instead of an error.
-    pub(crate) fn check_not_left(&self) -> Result<(), Failure> {
-        if self.is_left.load(Ordering::Relaxed) { Err(Failure::Left) } else { Ok(()) }
-    }
-
-    /// Waits until requesters have their answers, and closes the workers of consumer groups and the MQTT
-    /// listener. Cancel safe.
-    async fn settle(&self) {
-        tokio::join!(self.answers.flush(), self.consumers.close(), self.mqtt.stop());
-    }
-
-    /// Leaves within 3 s, and returns the number of messages that may be lost.
-    async fn leave(&self, runtime: &Runtime) -> u64 {
-        let _ = tokio::time::timeout(ANSWER_WAIT, self.settle()).await;
-        self.is_left.store(true, Ordering::Relaxed);
-        let forks = runtime.ports().delay_forks().await;
-        let uncommitted = self.ledger.leave(&self.mesh).await;
-        *lock(&self.port) = None;
-        drop(forks);
-        // This returns at once now, and logs the workers that did not close in time.
-        self.consumers.close().await;
-        self.exchanges.clear();
-        self.queues.clear();
-        uncommitted
-    }
-}
+converted_by_pyo3!(Mesh);
 
 impl Mesh {
-    pub(crate) fn new(runtime: &'static Runtime, mesh: peerchannel::Mesh, has_store: bool) -> Self {
-        let first_events = Mutex::new(Some(mesh.events()));
-        let port = Mutex::new(Some(runtime.ports().add(mesh.local_address())));
-        let ledger = Ledger::new(has_store.then(|| mesh.events()));
+    pub(crate) fn new(runtime: &'static Runtime, mesh: peerchannel::Mesh) -> Self {
         Self {
             mesh_name: mesh.mesh_name().to_string(),
             name: mesh.name().to_string(),
@@ -118,23 +56,7 @@ impl Mesh {
             local_address: mesh.local_address().to_string(),
             rights_at_join: mesh.rights().to_string(),
             sealed_channels: mesh.sealed_channels().iter().map(ToString::to_string).collect(),
-            joined: Local::new(
-                runtime,
-                Arc::new(Joined {
-                    mesh,
-                    ledger,
-                    answers: Arc::default(),
-                    turns: Arc::default(),
-                    consumers: Consumers::default(),
-                    exchanges: Exchanges::default(),
-                    queues: Queues::default(),
-                    mqtt: mqtt::Slot::default(),
-                    first_events,
-                    members_known: OnceCell::new(),
-                    is_left: AtomicBool::new(false),
-                    port,
-                }),
-            ),
+            joined: Local::new(runtime, Arc::new(Joined::new(runtime, mesh))),
         }
     }
 
@@ -144,6 +66,14 @@ impl Mesh {
         F: Future<Output = Result<T, Failure>> + Send + 'static,
     {
         Ok(Pending::spawn(self.joined.runtime(), operation(self.joined.get()?.clone())))
+    }
+
+    fn start_mqtt(&self, options: Result<BrokerOptions, Failure>) -> PyResult<Pending> {
+        let runtime = self.joined.runtime();
+        self.spawn(async move |joined| {
+            let options = || joined.check_not_left().and(options);
+            joined.mqtt.start(runtime, &joined.mesh, options).await
+        })
     }
 }
 
@@ -176,9 +106,7 @@ impl Mesh {
     }
 
     fn events(&self) -> PyResult<Receiver> {
-        let joined = self.joined.get()?;
-        let first = lock(&joined.first_events).take();
-        let events = first.map_or_else(|| joined.check_not_left().map(|()| joined.mesh.events()), Ok)?;
+        let events = self.joined.get()?.events()?;
         Ok(Receiver::new(self.joined.runtime(), Source::Events(events)))
     }
 
@@ -212,25 +140,23 @@ impl Mesh {
     }
 
     fn serve_mqtt(&self, options: mqtt::Options) -> PyResult<Pending> {
-        let runtime = self.joined.runtime();
-        self.spawn(move |joined| mqtt::MqttListener::start(runtime, joined, options.build()))
+        self.start_mqtt(options.build())
     }
 
     fn serve_mosquitto_conf(&self, options: mqtt::ConfOptions) -> PyResult<Pending> {
-        let runtime = self.joined.runtime();
-        self.spawn(move |joined| mqtt::MqttListener::start(runtime, joined, options.build()))
+        self.start_mqtt(options.build())
     }
 
     fn work_queue(&self, channel: &str) -> PyResult<WorkQueue> {
-        let joined = self.joined.get()?.clone();
+        let joined = self.joined.get()?;
         joined.check_not_left()?;
-        Ok(WorkQueue::open(self.joined.runtime(), joined, channel)?)
+        Ok(joined.queues.open(self.joined.runtime(), &joined.mesh, channel)?)
     }
 
     fn consume(&self, group: String, options: Bound<'_, PyDict>) -> PyResult<Consumer> {
         let joined = self.joined.get()?;
         joined.check_not_left()?;
-        Consumer::join(self.joined.runtime(), joined, group, &Options(options))
+        joined.consumers.join(self.joined.runtime(), &joined.mesh, group, &Options(options))
     }
 
     fn groups(&self, max_backlog: Count<u64>, timeout: Option<Seconds>) -> PyResult<Pending> {
@@ -263,7 +189,7 @@ impl Mesh {
     }
 
     fn member(&self, name: Recipient, timeout: Option<Seconds>) -> PyResult<Pending> {
-        self.spawn(async move |joined| members::find(&joined.mesh, &name, timeout).await)
+        self.spawn(async move |joined| name.find(&joined.mesh, timeout).await)
     }
 
     fn members(&self) -> PyResult<Pending> {
@@ -385,7 +311,7 @@ impl Mesh {
         let limit = timeout.map_or(Duration::MAX, |limit| limit.0);
         self.spawn(async move |joined| {
             // `leave` reports what is still missing.
-            let both = async { tokio::join!(joined.ledger.flush(&joined.mesh), joined.settle()) };
+            let both = async { tokio::join!(joined.mesh.flush(), joined.settle()) };
             let _ = tokio::time::timeout(limit, both).await;
             Ok(())
         })

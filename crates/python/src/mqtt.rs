@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use peerchannel::Mesh;
 use peerchannel_mqtt::{Broker, BrokerOptions, BrokerStats, Endpoint, MosquittoConf, StartError};
 use pyo3::prelude::*;
 
 use crate::arguments::Count;
 use crate::failure::Failure;
 use crate::lock;
-use crate::mesh::Joined;
 use crate::pending::Pending;
 use crate::runtime::{Local, Runtime};
+use crate::values::converted_by_pyo3;
 
 /// The keyword arguments of `Mesh.serve_mqtt`.
 #[derive(FromPyObject)]
@@ -94,6 +95,26 @@ type State = Arc<Mutex<Result<Broker, BrokerStats>>>;
 pub(crate) struct Slot(tokio::sync::Mutex<Option<State>>);
 
 impl Slot {
+    /// Starts the listener. `options` is called once no other start or stop is in progress.
+    pub(crate) async fn start(
+        &self,
+        runtime: &'static Runtime,
+        mesh: &Mesh,
+        options: impl FnOnce() -> Result<BrokerOptions, Failure>,
+    ) -> Result<MqttListener, Failure> {
+        let mut slot = self.0.lock().await;
+        let options = options()?;
+        if slot.as_ref().is_some_and(|state| lock(state).is_ok()) {
+            return Err(Failure::invalid(
+                "this node already has an MQTT listener: give it several endpoints",
+            ));
+        }
+        let broker = Broker::start(mesh, options).await.map_err(failure)?;
+        let endpoints = broker.endpoints().iter().map(ToString::to_string).collect();
+        let state = slot.insert(Arc::new(Mutex::new(Ok(broker)))).clone();
+        Ok(MqttListener { state: Local::new(runtime, state), endpoints })
+    }
+
     pub(crate) async fn stop(&self) {
         if let Some(state) = self.0.lock().await.take() {
             stop(&state).await;
@@ -108,25 +129,7 @@ pub(crate) struct MqttListener {
     endpoints: Vec<String>,
 }
 
-impl MqttListener {
-    pub(crate) async fn start(
-        runtime: &'static Runtime,
-        joined: Arc<Joined>,
-        options: Result<BrokerOptions, Failure>,
-    ) -> Result<Self, Failure> {
-        let mut slot = joined.mqtt.0.lock().await;
-        joined.check_not_left()?;
-        if slot.as_ref().is_some_and(|state| lock(state).is_ok()) {
-            return Err(Failure::invalid(
-                "this node already has an MQTT listener: give it several endpoints",
-            ));
-        }
-        let broker = Broker::start(&joined.mesh, options?).await.map_err(failure)?;
-        let endpoints = broker.endpoints().iter().map(ToString::to_string).collect();
-        let state = slot.insert(Arc::new(Mutex::new(Ok(broker)))).clone();
-        Ok(Self { state: Local::new(runtime, state), endpoints })
-    }
-}
+converted_by_pyo3!(MqttListener);
 
 #[pymethods]
 impl MqttListener {

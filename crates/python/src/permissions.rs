@@ -14,10 +14,10 @@ use tokio::task::AbortHandle;
 
 use crate::arguments::Seconds;
 use crate::failure::Failure;
-use crate::mesh::Joined;
+use crate::joined::Joined;
 use crate::pending::{Pending, within};
 use crate::runtime::{Local, Runtime};
-use crate::values::{ToPython, dict, value};
+use crate::values::{ToPython, converted_by_pyo3, dict, value};
 
 /// Creates a mesh by writing its owner's member file.
 #[pyfunction]
@@ -57,6 +57,8 @@ pub(crate) struct Invitation {
     #[pyo3(get)]
     ticket: String,
 }
+
+converted_by_pyo3!(Invitation);
 
 impl Invitation {
     pub(crate) async fn new(

@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, Wake, Waker};
 
 use peerchannel::{Cursor, Directs, Events, Incoming, IncomingDirect, MeshEvent, Requests};
+use peerchannel_content::{Download, Downloads};
 use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
 use tokio::sync::{Notify, mpsc};
@@ -23,22 +24,23 @@ use tokio::time::Instant;
 
 use crate::answers::Answers;
 use crate::arguments::{Options, Seconds};
+use crate::claim::{Claim, Task};
 use crate::failure::{Failure, is_exiting_elsewhere};
-use crate::files::Download;
-use crate::group::{Job, Jobs};
 use crate::guard::{CallSite, Guard};
+use crate::job::{Job, Jobs};
 use crate::lock;
 use crate::message::Message;
 use crate::pending::{Pending, timed_out};
 use crate::request::Request;
 use crate::runtime::{Local, Runtime};
 use crate::subscription::{Subscription, Wanted};
-use crate::values::ToPython;
-use crate::work::{Claim, Task};
+use crate::values::{ToPython, converted_by_pyo3};
 
 /// A stream of items.
 #[pyclass(frozen, generic, module = "peerchannel._native")]
 pub(crate) struct Receiver(Local<Arc<Shared>>);
+
+converted_by_pyo3!(Receiver);
 
 struct Shared {
     runtime: &'static Runtime,
@@ -60,7 +62,7 @@ pub(crate) enum Source {
     Events(Events),
     Directs(Directs),
     Requests(Requests, Arc<Answers>),
-    Downloads(mpsc::Receiver<Download>),
+    Downloads(Downloads),
     Tasks(mpsc::Receiver<Task>),
     Jobs(Jobs),
     Closed(Option<Cursor>),
@@ -262,11 +264,15 @@ impl Reading {
             (Err(_), _) => shared.put_back(spare),
             (Ok(object), Some(site)) => {
                 let receiver = Local::new(shared.runtime, Arc::downgrade(shared));
-                Guard::attach(object, site, move || {
+                let guard = Guard::new(site, move || {
                     if let Some(shared) = receiver.get().ok().and_then(Weak::upgrade) {
                         shared.put_back(spare);
                     }
-                })?;
+                });
+                match object.cast::<Message>() {
+                    Ok(message) => message.get().set_guard(guard),
+                    Err(_) => guard.attach(object)?,
+                }
             }
             (Ok(_), None) => {}
         }
@@ -329,7 +335,7 @@ impl Shared {
                 Item::Request(Box::new(Request::new(self.runtime, request, answers.clone())))
             }),
             Source::Downloads(downloads) => {
-                poll_item(downloads.recv(), context, |download| Item::Download(Box::new(download)))
+                poll_item(downloads.next(), context, |download| Item::Download(Box::new(download)))
             }
             Source::Tasks(tasks) => {
                 poll_item(tasks.recv(), context, |task| Item::Claim(Box::new(Claim::new(self.runtime, task))))

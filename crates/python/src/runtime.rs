@@ -13,8 +13,8 @@ use tokio::runtime::{Builder, EnterGuard};
 use tokio::task::JoinHandle;
 
 use crate::failure::Failure;
-use crate::fork::Ports;
 use crate::lock;
+use crate::ports::Ports;
 
 /// Maximum number of worker threads (a guess). One interpreter cannot keep more threads busy, and a host may
 /// run one process per core.

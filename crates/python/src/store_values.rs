@@ -8,7 +8,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
 use crate::headers;
-use crate::values::{ToPython, dict, value};
+use crate::values::{ToPython, damage_fields, dict, seconds, value};
 
 impl ToPython for RuleUsage {
     fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
@@ -183,20 +183,4 @@ impl ToPython for Damage {
     fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
         py.import("peerchannel._values")?.getattr("Damage")?.call((), Some(&damage_fields(py, &self)?))
     }
-}
-
-pub(crate) fn damage_fields<'py>(py: Python<'py>, damage: &Damage) -> PyResult<Bound<'py, PyDict>> {
-    Ok(dict!(
-        py,
-        file: &damage.file,
-        found: seconds(damage.found_ms),
-        bytes: damage.bytes,
-        messages: damage.messages,
-        values: damage.values,
-        outbox_messages: damage.outbox_messages,
-    ))
-}
-
-fn seconds(ms: u64) -> f64 {
-    ms as f64 / 1000.0
 }

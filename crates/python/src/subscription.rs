@@ -2,7 +2,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use peerchannel::{Cursor, History, Incoming};
+use peerchannel::channel::Start;
+use peerchannel::{Cursor, Incoming};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
@@ -14,10 +15,7 @@ const ROUNDING: f64 = 0.5e-6;
 
 /// The checked options of `subscribe`.
 pub(crate) struct Wanted {
-    history: Option<History>,
-    /// The publish time at which history starts. Set only if `history` is not.
-    since: Option<SystemTime>,
-    is_latest: bool,
+    start: Start,
     is_lossless: bool,
     ends_with_history: bool,
 }
@@ -26,38 +24,32 @@ impl Wanted {
     /// A cursor takes precedence over the other history options. Those therefore matter only in a program's
     /// first run, before it has saved a cursor.
     pub(crate) fn new(options: &Options<'_>) -> PyResult<Self> {
-        let is_latest = options.flag("latest")?;
-        let (mut history, mut since) = match (options.get("last")?, options.get("since")?, is_latest) {
-            (None, None, false) => (None, None),
-            (Some(Count(count)), None, false) => (Some(History::Last(count)), None),
-            (None, Some(Since::Age(age)), false) => (Some(History::Since(age)), None),
-            (None, Some(Since::Time(time)), false) => (None, Some(time)),
-            (None, None, true) => (Some(History::Latest), None),
+        let mut start = match (options.get("last")?, options.get("since")?, options.flag("latest")?) {
+            (None, None, false) => Start::live(),
+            (Some(Count(count)), None, false) => Start::last(count),
+            (None, Some(Since::Age(age)), false) => Start::age(age),
+            (None, Some(Since::Time(time)), false) => Start::time(time),
+            (None, None, true) => Start::latest(),
             _ => return Err(Failure::invalid("give only one of last, since and latest").into()),
         };
         if let Some(text) = options.get::<String>("cursor")? {
-            let cursor = text.parse().map_err(|error| Failure::invalid(format!("cursor: {error}")))?;
-            (history, since) = (Some(History::From(cursor)), None);
+            let cursor: Cursor =
+                text.parse().map_err(|error| Failure::invalid(format!("cursor: {error}")))?;
+            start = start.or_resume(cursor);
         }
         let ends_with_history = options.flag("until_caught_up")?;
-        if ends_with_history && history.is_none() && since.is_none() {
+        if ends_with_history && start == Start::live() {
             return Err(
                 Failure::invalid("until_caught_up needs one of last, since, latest and cursor").into()
             );
         }
-        Ok(Self { history, since, is_latest, is_lossless: options.flag("lossless")?, ends_with_history })
+        Ok(Self { start, is_lossless: options.flag("lossless")?, ends_with_history })
     }
 
     /// Applies the options. It waits only if history is wanted, for one exchange with the local driver.
     pub(crate) async fn apply(self, items: peerchannel::Subscription) -> Result<Subscription, Failure> {
         let items = if self.is_lossless { items.lossless() } else { items };
-        let items = match (self.history, self.since) {
-            (Some(History::From(cursor)), _) if self.is_latest => items.resume_latest(cursor).await?,
-            (Some(history), _) => items.history(history).await?,
-            (None, Some(time)) => items.history_since(time).await?,
-            (None, None) => items,
-        };
-        Ok(Subscription { items, ends_with_history: self.ends_with_history })
+        Ok(Subscription { items: items.start(self.start).await?, ends_with_history: self.ends_with_history })
     }
 }
 

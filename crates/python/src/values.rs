@@ -5,17 +5,16 @@ use std::net::SocketAddr;
 use std::time::UNIX_EPOCH;
 
 use peerchannel::channel::{ChannelInfo, ChannelList};
+use peerchannel::store::Damage;
 use peerchannel::{
     Bytes, Incoming, IncomingDirect, MemberInfo, MemberLoss, MemberStatus, MeshEvent, NeighborInfo, Reached,
-    Reply, ResolverInfo, Status, StoreUsage, neighbor_loss_text,
+    ResolverInfo, Status, StoreUsage, neighbor_loss_text,
 };
 use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 
-use crate::failure::Failure;
 use crate::message::Message;
-use crate::store_values::damage_fields;
 
 /// Conversion to a Python object. This trait stands in for [`IntoPyObject`], which the orphan rule forbids
 /// this crate to implement for the library's types.
@@ -58,17 +57,17 @@ fn without_init<'py>(class: &str, fields: &Bound<'py, PyDict>) -> PyResult<Bound
 /// Implements [`ToPython`] for types that PyO3 converts.
 macro_rules! converted_by_pyo3 {
     ($($type:ty),*) => {$(
-        impl ToPython for $type {
+        impl $crate::values::ToPython for $type {
             fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
-                self.into_bound_py_any(py)
+                pyo3::IntoPyObjectExt::into_bound_py_any(self, py)
             }
         }
     )*};
 }
 
-converted_by_pyo3!(bool, u64, String, crate::permissions::Invitation, crate::group_admin::GroupAdmin);
-converted_by_pyo3!(crate::mesh::Mesh, crate::channel::Published, crate::receiver::Receiver);
-converted_by_pyo3!(crate::request::Request, crate::work::Claim, crate::group::Job, crate::mqtt::MqttListener);
+pub(crate) use converted_by_pyo3;
+
+converted_by_pyo3!(bool, u64, String);
 
 impl ToPython for ChannelList {
     fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
@@ -323,28 +322,26 @@ impl ToPython for Reached {
     }
 }
 
-impl ToPython for crate::request::Reply {
-    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
-        value!(py, Reply { sender: self.from.to_string(), payload: &*self.body })
-    }
-}
-
-impl ToPython for peerchannel::Replies {
-    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
-        let failures = PyDict::new(py);
-        for (node, error) in self.failures {
-            failures.set_item(node.to_string(), PyErr::from(Failure::from(error)))?;
-        }
-        let replies =
-            self.replies.into_iter().map(|Reply { from, body, .. }| crate::request::Reply { from, body });
-        value!(py, Replies { replies: Vec::from_iter(replies).to_python(py)?, failures: failures })
-    }
-}
-
 fn text(value: Option<impl ToString>) -> Option<String> {
     value.map(|value| value.to_string())
 }
 
 fn addresses(all: &[SocketAddr]) -> Vec<String> {
     all.iter().map(ToString::to_string).collect()
+}
+
+pub(crate) fn damage_fields<'py>(py: Python<'py>, damage: &Damage) -> PyResult<Bound<'py, PyDict>> {
+    Ok(dict!(
+        py,
+        file: &damage.file,
+        found: seconds(damage.found_ms),
+        bytes: damage.bytes,
+        messages: damage.messages,
+        values: damage.values,
+        outbox_messages: damage.outbox_messages,
+    ))
+}
+
+pub(crate) fn seconds(ms: u64) -> f64 {
+    ms as f64 / 1000.0
 }

@@ -137,3 +137,19 @@ class Config(TypedDict, total=False):
     """How often a connected node asks its resolvers. Default 5 min."""
     repair_limit: Seconds
     """How long missing messages are sought before they become a gap. Default 30 s."""
+    audit_interval: Seconds
+    """How often a random member that is not a neighbor is checked for liveness."""
+    leave_timeout: Seconds
+    """How long the last step of leaving waits for a member to take over messages. Default 1 s."""
+    trees: bool
+    """Send along broadcast trees, instead of flooding every link. Default true."""
+    referrals: bool
+    """Find neighbors through other members, and not only through resolvers. Default true."""
+    full_mesh_members_max: int
+    """The largest mesh in which every member links to every other."""
+    channels_per_origin_max: int
+    """Channels in which one publisher may have messages in flight."""
+    passive_max: int
+    """Candidate neighbors that are learned from other members."""
+    candidates_max: int
+    """Candidate neighbors that are learned from resolvers."""

@@ -224,6 +224,7 @@ class Mesh:
         dead_letters: str | None = None,
         start: Literal["oldest", "new"] | Seconds = "oldest",
         until_caught_up: bool = False,
+        require_archive: bool = False,
     ) -> Consumer:
         """Joins a consumer group as a worker. Each message goes to one of the group's workers.
 
@@ -244,6 +245,9 @@ class Mesh:
             start: Where a new group begins: at the oldest stored message, at the next new one, or
                 at the messages of this age.
             until_caught_up: End once the whole group has finished every message.
+            require_archive: Run no job until an archive of the channel is a member. With
+                `until_caught_up`, end with a `GroupError` if there is none. Otherwise a worker
+                may take a group whose archive is down for a new one, with nothing to do.
         """
         options = dict(locals())
         return Consumer(self._native.consume(group, options), group, concurrency)
