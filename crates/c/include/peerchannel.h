@@ -3,8 +3,9 @@
  * A program opens a node, and makes calls. A call has a command in JSON and a payload, and gets one reply.
  * The page "C" of the manual lists the commands.
  *
- * Handles are positive, and are never reused. The library keeps none of the caller's pointers, and makes no
- * callbacks. Any thread may call any function, but a child of fork() may not use its parent's nodes.
+ * Handles are positive, and are never reused. Except in pc_set_log, the library keeps none of the caller's
+ * pointers, and makes no callbacks. Any thread may call any function, but a child of fork() may not use its
+ * parent's nodes.
  */
 #ifndef PEERCHANNEL_H
 #define PEERCHANNEL_H
@@ -25,7 +26,8 @@ enum pc_status {
     PC_STALE_HANDLE = -4,     /* The node is closed, or the call is released or belongs to another node. */
     PC_NULL_POINTER = -5,     /* A required pointer is null. */
     PC_INVALID_UTF8 = -6,     /* The command is not valid UTF-8. */
-    PC_INTERNAL = -7          /* The library failed, and has written the cause to stderr. */
+    PC_INTERNAL = -7,         /* The library failed, and has written the cause to stderr. */
+    PC_INVALID_LEVEL = -8     /* The level is not a pc_log_level. */
 };
 
 /* A timeout without a limit. With 0, a function does not wait. */
@@ -61,6 +63,18 @@ int64_t pc_release(int64_t node, int64_t call);
  * It also waits for the last write to disk, and for up to a minute for a silent name server.
  * Threads that wait for the node get PC_STALE_HANDLE. */
 int64_t pc_close(int64_t node);
+
+/* The numbers are those of .NET's LogLevel. */
+enum pc_log_level { PC_LOG_TRACE, PC_LOG_DEBUG, PC_LOG_INFO, PC_LOG_WARN, PC_LOG_ERROR };
+
+/* Gets one record of the log. The target names a module, and the message is one line of UTF-8.
+ * Both are valid only during the call. */
+typedef void (*pc_log_callback)(void *context, int32_t level, const char *target, const char *message);
+
+/* Passes the log of all nodes, from the given level up, to a callback instead of stderr. A null callback undoes that.
+ * The callback runs on one thread of its own, and may call the library. If it falls 4096 records behind, further ones
+ * are dropped, and it is told how many. This function returns when the former callback has got its last record. */
+int64_t pc_set_log(int32_t level, pc_log_callback callback, void *context);
 
 /* Returns a static text that describes a status. */
 const char *pc_status_text(int64_t status);

@@ -2,14 +2,16 @@
 //!
 //! Each `no_mangle` is sound because no other symbol of the library begins with `pc_`.
 
-use std::ffi::{CStr, c_char};
+use std::ffi::{CStr, CString, c_char, c_void};
 use std::mem::MaybeUninit;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::slice;
 use std::time::Duration;
 
 use peerchannel::Bytes;
+use tracing::Level;
 
+use crate::log::{self, Record};
 use crate::node::Node;
 use crate::status::Status;
 
@@ -26,7 +28,11 @@ pub struct Lengths {
 /// Creates a node, and returns its handle.
 #[unsafe(no_mangle)]
 pub extern "C" fn pc_open() -> i64 {
-    guarded(Node::open)
+    guarded(|| {
+        #[cfg(unix)]
+        register_exit_handler();
+        Node::open()
+    })
 }
 
 /// Starts a call, and returns its handle.
@@ -115,10 +121,59 @@ pub extern "C" fn pc_close(node: i64) -> i64 {
     guarded(|| Node::close(node.cast_unsigned()).map(|()| 0))
 }
 
+/// `pc_log_callback`.
+pub type LogCallback = unsafe extern "C" fn(*mut c_void, i32, *const c_char, *const c_char);
+
+/// The levels of `pc_log_level`, in its order.
+const LEVELS: [Level; 5] = [Level::TRACE, Level::DEBUG, Level::INFO, Level::WARN, Level::ERROR];
+
+/// Passes the log records of `level` and above to `callback`, or sends the log to stderr again if that is null.
+///
+/// # Safety
+/// Another thread may call `callback` with `context` until the next call of this function has returned.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn pc_set_log(level: i32, callback: Option<LogCallback>, context: *mut c_void) -> i64 {
+    guarded(|| {
+        let Some(callback) = callback else {
+            log::clear_callback();
+            return Ok(0);
+        };
+        let level =
+            usize::try_from(level).ok().and_then(|index| LEVELS.get(index)).ok_or(Status::InvalidLevel)?;
+        // A pointer cannot be sent to another thread, and the library only passes this one on.
+        let context = context.expose_provenance();
+        let forward = move |record: &Record| {
+            let level =
+                (0..).zip(LEVELS).find(|(_, level)| *level == record.level).map_or(0, |(number, _)| number);
+            let target = CString::new(record.target).unwrap_or_default();
+            let text = CString::new(record.text.as_str()).unwrap_or_default();
+            let context = std::ptr::with_exposed_provenance_mut(context);
+            // SAFETY: The caller promises that the callback may be called. Both texts outlive the call.
+            unsafe { callback(context, level, target.as_ptr(), text.as_ptr()) };
+        };
+        log::set_callback(*level, forward).map(|()| 0)
+    })
+}
+
 /// Returns a static text that describes a status.
 #[unsafe(no_mangle)]
 pub extern "C" fn pc_status_text(status: i64) -> *const c_char {
     Status::text(status).as_ptr()
+}
+
+/// Lets the nodes that are still open at `exit` send their messages. On Windows, a library's exit handlers run after
+/// its threads have been stopped.
+#[cfg(unix)]
+fn register_exit_handler() {
+    // SAFETY: This is the function's declaration in the C standard, and any function may be registered.
+    unsafe extern "C" {
+        safe fn atexit(handler: extern "C" fn()) -> std::ffi::c_int;
+    }
+    extern "C" fn flush() {
+        guarded(|| Node::flush_all().map(|()| 0));
+    }
+    static REGISTERED: std::sync::Once = std::sync::Once::new();
+    REGISTERED.call_once(|| _ = atexit(flush));
 }
 
 /// Runs the body of a function, and returns its handle or its status.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::panic::AssertUnwindSafe;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -23,7 +23,14 @@ const WORKERS_MAX: usize = 4;
 /// or in the lookup of a host name, which takes glibc up to 30 s.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long an exiting process waits for the messages of the nodes that it has not closed, as Python does.
+#[cfg(unix)]
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+
 static NODES: Mutex<BTreeMap<Id, (Arc<Node>, Runtime)>> = Mutex::new(BTreeMap::new());
+
+/// The process that has last opened a node.
+static OPENED_BY: AtomicU32 = AtomicU32::new(0);
 
 /// Nodes and calls share one counter, so no handle is ever valid for two things.
 fn new_id() -> Id {
@@ -56,6 +63,7 @@ impl Node {
             replies: Arc::default(),
         };
         let id = new_id();
+        OPENED_BY.store(node.process, Ordering::Relaxed);
         lock(&NODES).insert(id, (Arc::new(node), runtime));
         Ok(id)
     }
@@ -80,6 +88,38 @@ impl Node {
             runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         });
         closing.join().map_err(|_| Status::Internal)
+    }
+
+    /// Waits until other members have the messages of all open nodes, and warns if they may not. The nodes stay open,
+    /// because a later exit handler may use them.
+    #[cfg(unix)]
+    pub(crate) fn flush_all() -> Result<(), Status> {
+        // A child of `fork` may have inherited the lock from another thread.
+        if OPENED_BY.load(Ordering::Relaxed) != std::process::id() {
+            return Ok(());
+        }
+        let nodes: Vec<Arc<Self>> = lock(&NODES).values().map(|(node, _)| node.clone()).collect();
+        if nodes.is_empty() {
+            return Ok(());
+        }
+        let flush = |node: Arc<Self>| {
+            let dispatcher = node.dispatcher.clone();
+            node.runtime.spawn(async move {
+                if dispatcher.flush_at_exit(EXIT_TIMEOUT).await {
+                    tracing::warn!("the process exits with messages that no other member has confirmed");
+                }
+            })
+        };
+        // The thread of an exit handler cannot run a runtime any more.
+        let flushing = std::thread::spawn(move || {
+            let own = nodes.iter().filter(|node| node.process == std::process::id());
+            let tasks: Vec<_> = own.map(|node| (node, flush(node.clone()))).collect();
+            for (node, task) in tasks {
+                // It is cancelled if another thread closes the node.
+                let _ = node.runtime.block_on(task);
+            }
+        });
+        flushing.join().map_err(|_| Status::Internal)
     }
 
     /// Starts a call on this thread, so that calls begin in order, and most publishes need no other thread.

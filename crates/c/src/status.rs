@@ -11,6 +11,7 @@ pub(crate) enum Status {
     NullPointer = -5,
     InvalidUtf8 = -6,
     Internal = -7,
+    InvalidLevel = -8,
 }
 
 impl Status {
@@ -23,6 +24,7 @@ impl Status {
             (Self::NullPointer, c"a required pointer is null"),
             (Self::InvalidUtf8, c"the command is not valid UTF-8"),
             (Self::Internal, c"the library failed, and has written the cause to stderr"),
+            (Self::InvalidLevel, c"the level is not a pc_log_level"),
         ];
         match texts.into_iter().find(|(status, _)| *status as i64 == code) {
             Some((_, text)) => text,

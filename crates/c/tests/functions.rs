@@ -3,10 +3,14 @@
 #![cfg(test)]
 #![allow(unsafe_code, reason = "these tests call the functions as C does")]
 
-use std::ffi::CStr;
+use std::ffi::{CStr, CString, c_char, c_void};
 use std::ptr::{null, null_mut};
+use std::sync::mpsc;
 
-use peerchannel_c::{Lengths, pc_call, pc_close, pc_next, pc_open, pc_release, pc_status_text, pc_wait};
+use peerchannel_c::{
+    Lengths, pc_call, pc_close, pc_next, pc_open, pc_release, pc_set_log, pc_status_text, pc_wait,
+};
+use serde_json::{Value, json};
 
 const JOIN: &CStr = cr#"{"join":{"mesh":"m","open":true,"echo":true,"resolvers":["none"],
     "native":{"listen":"127.0.0.1:0","standalone":true}}}"#;
@@ -30,6 +34,50 @@ fn wait(node: i64, call: i64, timeout_ms: i32) -> (i64, String) {
     let status = unsafe { pc_wait(node, call, timeout_ms, buffer.as_mut_ptr(), buffer.len(), &mut lengths) };
     buffer.truncate(lengths.json + 1 + lengths.payload);
     (status, String::from_utf8(buffer).unwrap())
+}
+
+fn start(node: i64, command: &Value, payload: &str) -> i64 {
+    call(node, &CString::new(command.to_string()).unwrap(), payload)
+}
+
+/// Waits for a call that succeeds, and returns its reply and its payload.
+fn reply(node: i64, call: i64) -> (Value, String) {
+    let (status, text) = wait(node, call, 120_000);
+    assert_eq!(status, 0, "{text}");
+    let (json, payload) = text.split_once('\0').unwrap();
+    (serde_json::from_str(json).unwrap(), payload.to_owned())
+}
+
+/// Runs a command that creates an object, and returns its handle.
+fn create(node: i64, command: &Value) -> i64 {
+    let object = start(node, command, "");
+    reply(node, object);
+    object
+}
+
+/// Joins a node whose only resolver is a custom one. Returns it with that resolver and its address.
+fn node_with_resolver(name: &str) -> (i64, i64, Value) {
+    let node = pc_open();
+    let resolver = create(node, &json!({ "resolver": "a list" }));
+    let native = json!({ "listen": "127.0.0.1:0", "customResolvers": [resolver] });
+    let join = json!({ "join": { "mesh": "m", "open": true, "name": name, "native": native } });
+    (node, resolver, reply(node, start(node, &join, "")).0["localAddress"].take())
+}
+
+/// Joins "ann" and "bob", who finds her through his custom resolver.
+fn pair() -> (i64, i64) {
+    let (ann, _, address) = node_with_resolver("ann");
+    let (bob, resolver, own_address) = node_with_resolver("bob");
+    let mut awaited = vec!["resolve", "register"];
+    while !awaited.is_empty() {
+        let query = start(bob, &json!({ "nextQuery": resolver }), "");
+        let head = reply(bob, query).0;
+        assert!(head["type"] == "resolve" || head["addresses"][0] == own_address, "{head}");
+        create(bob, &json!({ "answerQuery": [query, { "nodes": [[address]] }] }));
+        awaited.retain(|kind| head["type"] != *kind);
+    }
+    create(bob, &json!("waitMembers"));
+    (ann, bob)
 }
 
 /// Opens a node that has subscribed to a channel, and returns it with a running read.
@@ -77,7 +125,13 @@ fn bad_commands_fail_with_their_cause() {
     check(c"{", "EOF");
     check(c"\"members\"", "has not joined");
     check(cr#"{"join":{"mesh":"m","pasword":"x"}}"#, "unknown field `pasword`");
+    check(cr#"{"join":{"mesh":"m","settings":{"maxMessage":1}}}"#, "max_message, ");
+    check(cr#"{"join":{"mesh":"m","settings":{"trees":"maybe"}}}"#, "expected true or false");
+    check(cr#"{"join":{"mesh":"m","open":true,"settings":{"slow_after":50}}}"#, "slow_after is 50ms");
     assert_eq!(wait(node, call(node, JOIN, ""), -1).0, 0);
+    check(cr#"{"findMember":{"member":"bob","timeout":0}}"#, "unknown_member");
+    check(cr#"{"publish":{"channel":"c","volatile":true,"due":1}}"#, "due time");
+    check(cr#"{"files":{"channel":"f","replace":true}}"#, "needs a folder");
     check(JOIN, "already joined");
     check(cr#"{"leave":-1}"#, "negative");
     check(cr#"{"readMessages":0}"#, "closed");
@@ -120,6 +174,70 @@ fn closing_ends_the_waits_of_other_threads() {
         assert_eq!(pc_close(node), 0);
         assert_eq!(waits.map(|wait| wait.join().unwrap()), [status("STALE_HANDLE"); 2]);
     });
+}
+
+#[test]
+fn members_exchange_direct_messages_and_files_by_name() {
+    let (ann, bob) = pair();
+    let directs = create(ann, &json!("directs"));
+    reply(bob, start(bob, &json!({ "sendDirect": { "member": "ann", "timeout": null } }), "psst"));
+    let (head, text) = reply(ann, start(ann, &json!({ "readDirect": directs }), ""));
+    assert_eq!((head["senderName"].as_str(), text.as_str()), (Some("bob"), "psst"));
+
+    let folder = tempfile::tempdir().unwrap();
+    let menu = folder.path().join("menu.txt");
+    std::fs::write(&menu, "soup").unwrap();
+    let inbox =
+        create(ann, &json!({ "files": { "channel": "files", "folder": folder.path().join("inbox") } }));
+    let outbox = create(bob, &json!({ "files": { "channel": "files" } }));
+    let sending = start(bob, &json!({ "sendFile": { "files": outbox, "path": menu, "to": "ann" } }), "");
+    let received = reply(ann, start(ann, &json!({ "nextFile": inbox }), "")).0;
+    assert_eq!(std::fs::read_to_string(received["path"].as_str().unwrap()).unwrap(), "soup");
+    assert_eq!(reply(bob, sending).0["hash"], received["hash"]);
+    assert_eq!([pc_close(ann), pc_close(bob)], [0; 2]);
+}
+
+#[test]
+fn message_carries_its_due_time_and_is_echoed_on_request() {
+    let (ann, bob) = pair();
+    let subscription =
+        create(bob, &json!({ "subscribe": { "channels": "c", "start": "all", "echo": true } }));
+    reply(bob, start(bob, &json!({ "publish": { "channel": "c", "due": 1500 } }), "tea"));
+    create(bob, &json!("flush"));
+    let read = || reply(bob, start(bob, &json!({ "readMessages": subscription }), "")).0.to_string();
+    // The first batch may have only the end of the history.
+    assert!((0..2).any(|_| read().contains(r#"["job-due-ms","1500"]"#)));
+    assert_eq!([pc_close(ann), pc_close(bob)], [0; 2]);
+}
+
+#[test]
+fn log_goes_to_a_callback_until_that_is_cleared() {
+    type Records = mpsc::Sender<(i32, String)>;
+    unsafe extern "C" fn record(context: *mut c_void, level: i32, _: *const c_char, message: *const c_char) {
+        // SAFETY: The context is the sender below, which outlives the callback.
+        let records = unsafe { &*context.cast::<Records>() };
+        // SAFETY: The library passes a text with a NUL.
+        let message = unsafe { CStr::from_ptr(message) };
+        records.send((level, message.to_string_lossy().into_owned())).unwrap();
+    }
+    let (mut records, recorded): (Records, _) = mpsc::channel();
+    let context = (&raw mut records).cast();
+    // SAFETY: The last call of this test clears the callback.
+    let set_log = |level, callback| unsafe { pc_set_log(level, callback, context) };
+    let lose_message = || {
+        let (node, ..) = node_with_resolver("alone");
+        create(node, &json!({ "publish": { "channel": "c" } }));
+        assert_eq!(pc_close(node), 0);
+    };
+    assert_eq!(set_log(5, Some(record)), status("INVALID_LEVEL"));
+    assert_eq!(set_log(3, Some(record)), 0);
+    lose_message();
+    assert_eq!(set_log(0, None), 0);
+    let logged: Vec<_> = recorded.try_iter().collect();
+    assert!(logged.iter().any(|(level, text)| *level == 3 && text.contains("with 1 messages")), "{logged:?}");
+    assert!(logged.iter().all(|(level, _)| *level >= 3), "{logged:?}");
+    lose_message();
+    assert_eq!(recorded.try_iter().count(), 0);
 }
 
 #[test]

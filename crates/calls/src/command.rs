@@ -1,41 +1,18 @@
 //! The commands of calls, and their dispatch.
 
 use std::num::NonZeroU32;
-use std::time::Duration;
 
 use peerchannel::{Bytes, Published};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::dispatcher::{Dispatcher, Id};
 use crate::failure::Failure;
-#[cfg(not(target_family = "wasm"))]
-use crate::group;
+use crate::millis::Millis;
+use crate::node::{Id, Node};
 use crate::reply::Reply;
-use crate::{join, publish, request, subscription, values};
-
-/// A duration in milliseconds. JSON has no infinity, so `null` means no limit.
-#[derive(Debug, Clone, Copy, Deserialize)]
-#[serde(try_from = "Option<f64>")]
-pub(crate) struct Millis(pub(crate) Duration);
-
-impl TryFrom<Option<f64>> for Millis {
-    type Error = &'static str;
-
-    fn try_from(millis: Option<f64>) -> Result<Self, Self::Error> {
-        let millis = millis.unwrap_or(f64::INFINITY);
-        if millis < 0.0 {
-            return Err("a duration must not be negative");
-        }
-        Ok(Self(Duration::try_from_secs_f64(millis / 1e3).unwrap_or(Duration::MAX)))
-    }
-}
-
-impl From<Millis> for Duration {
-    fn from(Millis(duration): Millis) -> Self {
-        duration
-    }
-}
+#[cfg(not(target_family = "wasm"))]
+use crate::{files, group, resolver};
+use crate::{join, member, publish, request, subscription, values};
 
 /// What a call does. `crates/js/lib/protocol.ts` mirrors it.
 #[derive(Deserialize)]
@@ -44,9 +21,14 @@ pub(crate) enum Command {
     MeshName(String),
     Join(Box<join::Options>),
     Leave(Millis),
+    Flush,
     Refresh,
     Members,
     WaitMembers,
+    FindMember(member::Lookup),
+    SendDirect(member::Lookup),
+    Directs,
+    ReadDirect(Id),
     Status,
     Stats,
     Credential,
@@ -75,20 +57,37 @@ pub(crate) enum Command {
     FinishJob(Id, group::Verdict),
     #[cfg(not(target_family = "wasm"))]
     CloseWorker(Id),
+    #[cfg(not(target_family = "wasm"))]
+    Files(files::Options),
+    #[cfg(not(target_family = "wasm"))]
+    SendFile(files::SendOptions),
+    #[cfg(not(target_family = "wasm"))]
+    NextFile(Id),
+    #[cfg(not(target_family = "wasm"))]
+    Resolver(String),
+    #[cfg(not(target_family = "wasm"))]
+    NextQuery(Id),
+    #[cfg(not(target_family = "wasm"))]
+    AnswerQuery(Id, resolver::Answer),
 }
 
 impl Command {
     /// Runs the command. Dropping the future cancels it.
-    pub(crate) async fn run(self, node: &Dispatcher, payload: Bytes) -> Result<Reply, Failure> {
+    pub(crate) async fn run(self, node: &Node, payload: Bytes) -> Result<Reply, Failure> {
         let done = |()| Value::Null;
         let mesh = || node.mesh();
         let value = match self {
             Self::MeshName(mesh) => json!(join::mesh_name(&mesh)?),
             Self::Join(options) => Box::pin(options.join(node)).await?,
-            Self::Leave(timeout) => done(mesh()?.leave_within(timeout.into()).await?),
+            Self::Leave(timeout) => done(Box::pin(mesh()?.flush_and_leave(timeout.into())).await?),
+            Self::Flush => done(Box::pin(mesh()?.flush()).await?),
             Self::Refresh => done(mesh()?.refresh().await?),
             Self::Members => mesh()?.members().await?.iter().map(values::member).collect(),
             Self::WaitMembers => mesh()?.wait_members().await?.iter().map(values::member).collect(),
+            Self::FindMember(lookup) => values::member(&lookup.find(mesh()?).await?),
+            Self::SendDirect(lookup) => done(Box::pin(member::send_direct(mesh()?, lookup, payload)).await?),
+            Self::Directs => return Ok(member::directs(mesh()?)),
+            Self::ReadDirect(reader) => return member::read_direct(node.find(reader)?).await,
             Self::Status => values::status(&mesh()?.status().await?),
             Self::Stats => values::stats(&mesh()?.stats().await?),
             Self::Credential => join::credential(mesh()?),
@@ -99,7 +98,7 @@ impl Command {
                 json!(mesh()?.admit_by_ticket(lifetime.into(), uses).await?)
             }
             Self::RevokeTicket(ticket) => done(Box::pin(mesh()?.revoke_ticket(&ticket)).await?),
-            Self::Publish(options) => return options.publish(mesh()?, node.turns(), payload).await,
+            Self::Publish(options) => return options.publish(mesh()?, payload).await,
             Self::Committed(receipt) => done(node.find::<Published>(receipt)?.committed().await?),
             Self::Delivered(receipt, timeout) => {
                 let reached = node.find::<Published>(receipt)?.delivered_within(timeout.into()).await?;
@@ -128,6 +127,18 @@ impl Command {
             Self::FinishJob(job, verdict) => done(verdict.apply(&*node.find(job)?)?),
             #[cfg(not(target_family = "wasm"))]
             Self::CloseWorker(worker) => done(node.find::<group::Worker>(worker)?.close().await?),
+            #[cfg(not(target_family = "wasm"))]
+            Self::Files(options) => return options.open(node),
+            #[cfg(not(target_family = "wasm"))]
+            Self::SendFile(options) => Box::pin(options.send(node)).await?,
+            #[cfg(not(target_family = "wasm"))]
+            Self::NextFile(exchange) => node.find::<files::Exchange>(exchange)?.next_file().await?,
+            #[cfg(not(target_family = "wasm"))]
+            Self::Resolver(description) => return Ok(resolver::create(description)),
+            #[cfg(not(target_family = "wasm"))]
+            Self::NextQuery(queries) => return node.find::<resolver::Queries>(queries)?.next().await,
+            #[cfg(not(target_family = "wasm"))]
+            Self::AnswerQuery(query, answer) => done(answer.give(&*node.find(query)?)?),
         };
         Ok(value.into())
     }

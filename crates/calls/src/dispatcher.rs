@@ -1,20 +1,18 @@
-//! The table of a node's running calls and objects.
+//! The start and the end of a node's calls.
 
-use std::any::Any;
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::Arc;
+use std::time::Duration;
 
+use peerchannel::Bytes;
+use peerchannel::error::FlushError;
 use peerchannel::resolver::BoxFuture;
-use peerchannel::{Bytes, Mesh};
-use tokio::sync::oneshot;
+use peerchannel_runtime::time::timeout;
 
 use crate::command::Command;
 use crate::failure::Failure;
-use crate::publish::{self, Turns};
-use crate::reply::{Object, Reply};
-
-/// The id of a call, and of the object that it created.
-pub type Id = u64;
+use crate::node::{Id, Node};
+use crate::publish;
+use crate::reply::Reply;
 
 /// The size limit of a running call in WebAssembly. Tens of thousands of calls may wait at once, each with the size
 /// of the largest command that is not boxed, and the module never returns memory.
@@ -23,18 +21,7 @@ const CALL_BYTES_MAX: usize = 1536;
 /// Runs the calls of one node. The host limits their number.
 #[derive(Debug, Default)]
 pub struct Dispatcher {
-    mesh: OnceLock<Mesh>,
-    slots: Mutex<BTreeMap<Id, Slot>>,
-    turns: Turns,
-}
-
-#[derive(Debug)]
-enum Slot {
-    /// Dropping the sender cancels the call.
-    Running {
-        _cancel: oneshot::Sender<()>,
-    },
-    Created(Object),
+    node: Node,
 }
 
 impl Dispatcher {
@@ -47,77 +34,56 @@ impl Dispatcher {
             Err(error) => return Started::Finished(Err(Failure::invalid(error))),
         };
         if let Command::Publish(options) = &command
-            && let Some(mesh) = self.mesh.get()
-            && let Some(published) = options.publish_now(mesh, &self.turns, &payload)
+            && let Ok(mesh) = self.node.mesh()
+            && let Some(published) = options.publish_now(mesh, &payload)
         {
             if !options.wants_receipt() {
                 return Started::Published;
             }
             let mut reply = publish::receipt(published);
-            self.slots().extend(reply.object.take().map(|receipt| (id, Slot::Created(receipt))));
+            if let Some(receipt) = reply.object.take() {
+                self.node.insert(id, receipt);
+            }
             return Started::Finished(Ok(reply));
         }
-        let (cancel, cancelled) = oneshot::channel();
-        self.slots().insert(id, Slot::Running { _cancel: cancel });
+        let cancelled = self.node.begin(id);
         let dispatcher = self.clone();
         Started::running(async move {
             let mut result = tokio::select! {
                 biased;
                 _ = cancelled => return None,
-                result = command.run(&dispatcher, payload) => result,
+                result = command.run(&dispatcher.node, payload) => result,
             };
             let object = result.as_mut().ok().and_then(|reply| reply.object.take());
-            let mut slots = dispatcher.slots();
-            slots.remove(&id)?;
-            if let Some(object) = object {
-                slots.insert(id, Slot::Created(object));
-            }
-            Some(result)
+            dispatcher.node.finish(id, object).then_some(result)
         })
     }
 
     /// Cancels a call if it is still running, and drops the object that it created. Call it within the runtime.
     pub fn release(&self, id: Id) {
-        // Dropped after the lock is released.
-        let _slot = self.slots().remove(&id);
+        self.node.release(id);
     }
 
-    /// Releases every call, and leaves the mesh within 2 s. Returns the number of messages that no other member
-    /// is known to have.
-    ///
-    /// Cancel safe: the node goes on leaving, and a later call reports the outcome.
+    /// Releases every call, and leaves the mesh within 2 s. Returns the number of messages that neither another
+    /// member nor the node's store is known to have.
     pub async fn close(&self) -> u64 {
-        let slots = std::mem::take(&mut *self.slots());
-        drop(slots);
-        let Some(mesh) = self.mesh.get() else { return 0 };
-        mesh.leave().await;
-        // After leaving, this call only reports the outcome.
-        mesh.leave_within(std::time::Duration::ZERO).await.map_or_else(|error| error.uncommitted, |()| 0)
+        self.node.release_all();
+        let Ok(mesh) = self.node.mesh() else { return 0 };
+        match mesh.flush_and_leave(Duration::ZERO).await {
+            Err(error) if !error.is_stored => error.uncommitted,
+            _ => 0,
+        }
     }
 
-    pub(crate) fn set_mesh(&self, mesh: Mesh) -> Result<(), Failure> {
-        self.mesh.set(mesh).map_err(|_| Failure::invalid("this node has already joined a mesh"))
-    }
-
-    pub(crate) fn mesh(&self) -> Result<&Mesh, Failure> {
-        self.mesh.get().ok_or_else(|| Failure::new("ClosedError", "this node has not joined a mesh"))
-    }
-
-    /// Returns an object. It is missing if it was released, or if its call failed.
-    pub(crate) fn find<T: Any + Send + Sync>(&self, id: Id) -> Result<Arc<T>, Failure> {
-        let object = match self.slots().get(&id) {
-            Some(Slot::Created(object)) => object.clone(),
-            _ => return Err(Failure::new("ClosedError", "it is closed")),
-        };
-        object.downcast().map_err(|_| Failure::invalid(format!("call {id} created another kind of object")))
-    }
-
-    pub(crate) const fn turns(&self) -> &Turns {
-        &self.turns
-    }
-
-    fn slots(&self) -> MutexGuard<'_, BTreeMap<Id, Slot>> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Waits up to `limit` until other members have the node's messages, for a process that exits without closing it.
+    /// A node without a neighbor does not wait. Returns whether messages may be lost.
+    pub async fn flush_at_exit(&self, limit: Duration) -> bool {
+        let Ok(mesh) = self.node.mesh() else { return false };
+        let limit = if mesh.is_online() { limit } else { Duration::ZERO };
+        match timeout(limit, mesh.flush()).await {
+            Ok(Ok(()) | Err(FlushError::Left(_))) => false,
+            _ => mesh.store_status().is_none(),
+        }
     }
 }
 

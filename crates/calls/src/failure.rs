@@ -3,8 +3,9 @@
 use std::fmt::Display;
 
 use peerchannel::error::{
-    CommitError, DeliveryError, DirectFailureReason, HistoryError, InviteError, JoinError, LeaveError, Left,
-    MetadataError, PasswordError, PublishError, PublishRejectReason, RequestError, RevokeError, StoredError,
+    CommitError, DeliveryError, DirectError, DirectFailureReason, FindMemberError, FlushError, HistoryError,
+    InviteError, JoinError, LeaveError, Left, MetadataError, PasswordError, PublishError,
+    PublishRejectReason, RequestError, RevokeError, StoredError,
 };
 use serde_json::{Value, json};
 
@@ -52,7 +53,9 @@ impl From<CommitError> for Failure {
 
 impl From<LeaveError> for Failure {
     fn from(error: LeaveError) -> Self {
-        Self::new("LeaveError", error).with("uncommitted", error.uncommitted)
+        Self::new("LeaveError", error)
+            .with("uncommitted", error.uncommitted)
+            .with("isStored", error.is_stored)
     }
 }
 
@@ -138,6 +141,9 @@ macro_rules! throws {
 
 throws! {
     DeliveryError => "PublishError",
+    FlushError => "PublishError",
+    FindMemberError => "MemberError",
+    DirectError => "DirectError",
     InviteError => "TicketError",
     RevokeError => "TicketError",
     HistoryError => "TypeError",

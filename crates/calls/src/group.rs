@@ -9,8 +9,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, SetOnce};
 
-use crate::command::Millis;
 use crate::failure::Failure;
+use crate::millis::Millis;
 use crate::reply::Reply;
 use crate::values;
 
@@ -27,6 +27,7 @@ pub(crate) struct Options {
     backoff: Option<Millis>,
     dead_letters: Option<String>,
     until_caught_up: bool,
+    require_archive: bool,
 }
 
 #[derive(Default, Deserialize)]
@@ -61,6 +62,9 @@ impl Options {
         }
         if self.until_caught_up {
             group = group.until_caught_up();
+        }
+        if self.require_archive {
+            group = group.require_archive();
         }
         Ok(Reply::of_object(Worker { consumer: Mutex::new(group.join()?), closing: SetOnce::new() }))
     }

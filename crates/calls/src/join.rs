@@ -9,10 +9,11 @@ use peerchannel::options::WebSocketUrl;
 use peerchannel::security::{Identity, MemberCredential, Ticket};
 use peerchannel::{Config, Mesh};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
-use crate::dispatcher::Dispatcher;
 use crate::failure::Failure;
+use crate::node::Node;
+use crate::settings;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
@@ -32,22 +33,24 @@ pub(crate) struct Options {
     selective: bool,
     queue_bytes: Option<usize>,
     queue_items: Option<usize>,
+    settings: Map<String, Value>,
     #[cfg(not(target_family = "wasm"))]
     native: native::Options,
 }
 
 impl Options {
-    pub(crate) async fn join(self, node: &Dispatcher) -> Result<Value, Failure> {
+    pub(crate) async fn join(self, node: &Node) -> Result<Value, Failure> {
         let mut config = Config::default();
         config.mesh.intermittent = cfg!(target_family = "wasm");
         config.mesh.selective = self.selective;
         config.subscription_bytes = self.queue_bytes.unwrap_or(config.subscription_bytes);
         config.subscription_items = self.queue_items.unwrap_or(config.subscription_items);
+        settings::apply(&self.settings, &mut config)?;
         let member = self.member()?;
         let mut join = Mesh::join(self.mesh).config(config).echo(self.echo);
         #[cfg(not(target_family = "wasm"))]
         {
-            join = self.native.apply(join).await?;
+            join = self.native.apply(node, join).await?;
         }
         if let Some(credential) = member {
             join = join.member(credential);

@@ -22,14 +22,23 @@ mod command;
 mod dispatcher;
 mod failure;
 #[cfg(not(target_family = "wasm"))]
+mod files;
+#[cfg(not(target_family = "wasm"))]
 mod group;
 mod join;
+mod member;
+mod millis;
+mod node;
 mod publish;
 mod reply;
 mod request;
+#[cfg(not(target_family = "wasm"))]
+mod resolver;
+mod settings;
 mod subscription;
 mod values;
 
-pub use self::dispatcher::{Dispatcher, Id, Started};
+pub use self::dispatcher::{Dispatcher, Started};
 pub use self::failure::Failure;
+pub use self::node::Id;
 pub use self::reply::Reply;

@@ -5,21 +5,22 @@ use std::time::Duration;
 
 use peerchannel::error::{Left, RequestError};
 use peerchannel::request::{IncomingRequest, REQUEST_MAX, Requests};
-use peerchannel::{Bytes, Mesh, NodeId};
+use peerchannel::{Bytes, Mesh};
 use peerchannel_runtime::time::{Instant, timeout};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::Mutex;
 
-use crate::command::Millis;
 use crate::failure::Failure;
+use crate::member::Lookup;
+use crate::millis::Millis;
 use crate::reply::Reply;
 
 #[derive(Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Options {
     channel: String,
-    /// A node id, or `None` for any member that serves the channel.
+    /// A name or a node id, or `None` for any member that serves the channel.
     to: Option<String>,
     failover: bool,
     timeout: Millis,
@@ -36,9 +37,14 @@ impl Options {
         let limit = Duration::from(self.timeout);
         let began = Instant::now();
         let channel = mesh.try_channel(&self.channel).map_err(Failure::invalid)?;
-        let to = self.to.map(|to| to.parse::<NodeId>()).transpose().map_err(Failure::invalid)?;
+        let to = match self.to {
+            Some(member) => Some(Lookup::new(member, Some(self.timeout)).node(mesh).await?),
+            None => None,
+        };
         // A request right after joining waits for the first member list.
-        timeout(limit, mesh.wait_members()).await.map_err(|_| RequestError::Nobody)??;
+        timeout(limit.saturating_sub(began.elapsed()), mesh.wait_members())
+            .await
+            .map_err(|_| RequestError::Nobody)??;
         let rest = limit.saturating_sub(began.elapsed());
         let result = if let Some(to) = to {
             channel.request(to, payload).within(rest).await.map(|body| (to, body))

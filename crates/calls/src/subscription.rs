@@ -3,17 +3,17 @@
 use std::future::ready;
 use std::iter;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
 
+use peerchannel::channel::Start;
 use peerchannel::error::Left;
 use peerchannel::membership::Events;
-use peerchannel::{History, Incoming, Mesh, Subscription};
+use peerchannel::{Cursor, Incoming, Mesh, Subscription};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::Mutex;
 
-use crate::command::Millis;
 use crate::failure::Failure;
+use crate::millis::Millis;
 use crate::reply::Reply;
 use crate::values::{self, MessageHeads};
 
@@ -29,23 +29,38 @@ pub(crate) struct Options {
     /// A channel's name, or a pattern.
     channels: String,
     is_pattern: bool,
-    start: Start,
+    start: Origin,
     /// A cursor, which takes precedence over `start`.
     from: Option<String>,
     tracks_cursor: bool,
     lossless: bool,
+    echo: bool,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
-enum Start {
+enum Origin {
     #[default]
     Live,
+    All,
     Last(u32),
     Age(Millis),
     /// Since 1970.
     Time(Millis),
     Latest,
+}
+
+impl Origin {
+    fn into_start(self) -> Result<Start, Failure> {
+        Ok(match self {
+            Self::Live => Start::live(),
+            Self::All => Start::all(),
+            Self::Last(count) => Start::last(count),
+            Self::Age(age) => Start::age(age.into()),
+            Self::Time(time) => Start::time(time.since_1970()?),
+            Self::Latest => Start::latest(),
+        })
+    }
 }
 
 pub(crate) struct Reader {
@@ -66,19 +81,9 @@ impl Options {
             mesh.try_channel(&self.channels).map_err(Failure::invalid)?.subscribe()
         };
         let live = if self.lossless { live.lossless() } else { live };
-        let from = self.from.map(|text| text.parse()).transpose().map_err(Failure::invalid)?;
-        let subscription = match (from, self.start) {
-            (Some(cursor), Start::Latest) => live.resume_latest(cursor).await?,
-            (Some(cursor), _) => live.history(History::From(cursor)).await?,
-            (None, Start::Live) => live,
-            (None, Start::Last(count)) => live.history(History::Last(count)).await?,
-            (None, Start::Age(age)) => live.history(History::Since(age.into())).await?,
-            (None, Start::Time(time)) => {
-                let time = UNIX_EPOCH.checked_add(Duration::from(time));
-                live.history_since(time.ok_or_else(|| Failure::invalid("the time is out of range"))?).await?
-            }
-            (None, Start::Latest) => live.history(History::Latest).await?,
-        };
+        let cursor = self.from.map(|text| text.parse::<Cursor>()).transpose().map_err(Failure::invalid)?;
+        let start = self.start.into_start()?.or_resume(cursor);
+        let subscription = live.start(if self.echo { start.echo() } else { start }).await?;
         let reader = Reader {
             subscription,
             is_in_history: true,

@@ -134,7 +134,7 @@ const TABLE: &[Allowed] = &[
     },
     Allowed {
         package: "peerchannel-calls",
-        normal: &["peerchannel", "peerchannel-runtime", "peerchannel-work"],
+        normal: &["peerchannel", "peerchannel-content", "peerchannel-runtime", "peerchannel-work"],
         dev: &[],
         never: &["quinn"],
     },

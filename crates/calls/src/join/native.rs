@@ -6,8 +6,10 @@ use peerchannel::options::parse_address;
 use peerchannel::{CertificateFiles, ChannelPattern, Join, Limits, StoreOptions};
 use serde::Deserialize;
 
-use crate::command::Millis;
 use crate::failure::Failure;
+use crate::millis::Millis;
+use crate::node::{Id, Node};
+use crate::resolver::Queries;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
@@ -20,6 +22,7 @@ pub(super) struct Options {
     store: Option<Store>,
     outbox: Option<PathBuf>,
     standalone: bool,
+    custom_resolvers: Vec<Id>,
 }
 
 #[derive(Deserialize)]
@@ -50,7 +53,10 @@ struct Keep {
 }
 
 impl Options {
-    pub(super) async fn apply(self, join: Join) -> Result<Join, Failure> {
+    pub(super) async fn apply(self, node: &Node, mut join: Join) -> Result<Join, Failure> {
+        for id in &self.custom_resolvers {
+            join = join.custom_resolver(node.find::<Queries>(*id)?.resolver());
+        }
         // A host may poll a call once on its caller's thread, where a join would take too long.
         tokio::task::yield_now().await;
         // Addresses may have host names.
