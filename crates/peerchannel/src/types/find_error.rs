@@ -15,7 +15,7 @@ const LISTED_MAX: usize = 8;
 #[non_exhaustive]
 pub enum FindMemberError {
     /// No other live member had this name or id in time.
-    #[error("{name:?} is unknown: no other member with that name or node id was found within {} s", within.as_secs_f64())]
+    #[error("{} was found within {} s", missing(name), within.as_secs_f64())]
     #[non_exhaustive]
     Unknown {
         /// The name or id.
@@ -46,6 +46,13 @@ impl FindMemberError {
             Self::Ambiguous { .. } => "ambiguous_name",
             Self::Left(_) => "left",
         }
+    }
+}
+
+fn missing(name: &str) -> String {
+    match name.parse::<NodeId>() {
+        Ok(node) => format!("no other member with the node id {node}"),
+        Err(_) => format!("{name:?} is not a node id, and no other member with that name"),
     }
 }
 
