@@ -73,7 +73,8 @@ typedef void (*pc_log_callback)(void *context, int32_t level, const char *target
 
 /* Passes the log of all nodes, from the given level up, to a callback instead of stderr. A null callback undoes that.
  * The callback runs on one thread of its own, and may call the library. If it falls 4096 records behind, further ones
- * are dropped, and it is told how many. This function returns when the former callback has got its last record. */
+ * are dropped, and it is told how many. This function returns when the former callback has got its last record.
+ * Clear the callback before its context ends. What the library logs during exit() goes to stderr. */
 int64_t pc_set_log(int32_t level, pc_log_callback callback, void *context);
 
 /* Returns a static text that describes a status. */

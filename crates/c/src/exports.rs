@@ -170,7 +170,9 @@ fn register_exit_handler() {
         safe fn atexit(handler: extern "C" fn()) -> std::ffi::c_int;
     }
     extern "C" fn flush() {
-        guarded(|| Node::flush_all().map(|()| 0));
+        log::stop_callback();
+        // There is no caller to tell of a panic.
+        let _ = catch_unwind(Node::flush_at_exit);
     }
     static REGISTERED: std::sync::Once = std::sync::Once::new();
     REGISTERED.call_once(|| _ = atexit(flush));

@@ -4,7 +4,8 @@
 //! block, or call the library, without stalling a node.
 
 use std::fmt::{self, Write as _};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::io::Write as _;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{LazyLock, Mutex};
 use std::thread::{self, JoinHandle};
@@ -30,6 +31,9 @@ static SINK: Mutex<Option<(SyncSender<Record>, JoinHandle<()>)>> = Mutex::new(No
 
 /// The number of records that were dropped since the callback was last told.
 static DROPPED: AtomicU64 = AtomicU64::new(0);
+
+/// Whether the process is exiting, so that the callback's code or context may be gone.
+static IS_EXITING: AtomicBool = AtomicBool::new(false);
 
 static FILTER: LazyLock<reload::Handle<Targets, Registry>> = LazyLock::new(install);
 
@@ -63,6 +67,20 @@ pub(crate) fn clear_callback() {
     replace(None, chosen_filter().unwrap_or_else(|_| warnings()));
 }
 
+/// Sends the rest of the log to stderr. It takes no lock, and does not wait for a call in progress.
+#[cfg(unix)]
+pub(crate) fn stop_callback() {
+    IS_EXITING.store(true, Ordering::Relaxed);
+}
+
+/// Returns the queue to the callback, or `None` if the log goes to stderr.
+fn sink() -> Option<SyncSender<Record>> {
+    if IS_EXITING.load(Ordering::Relaxed) {
+        return None;
+    }
+    lock(&SINK).as_ref().map(|(records, _)| records.clone())
+}
+
 /// Replaces the callback, and waits until the former one has got its records.
 fn replace(sink: Option<(SyncSender<Record>, JoinHandle<()>)>, filter: Targets) {
     // This fails if the program has installed a subscriber of its own in this library.
@@ -78,6 +96,11 @@ fn replace(sink: Option<(SyncSender<Record>, JoinHandle<()>)>, filter: Targets) 
 
 fn run(queued: &Receiver<Record>, callback: impl Fn(&Record)) {
     for record in queued {
+        if IS_EXITING.load(Ordering::Relaxed) {
+            // There is nowhere to report a failure.
+            let _ = writeln!(std::io::stderr(), "{} {}: {}", record.level, record.target, record.text);
+            continue;
+        }
         callback(&record);
         let dropped = DROPPED.swap(0, Ordering::Relaxed);
         if dropped > 0 {
@@ -94,7 +117,7 @@ fn install() -> reload::Handle<Targets, Registry> {
     // Otherwise a failed write to stderr is reported on stderr, which panics.
     let lines = tracing_subscriber::fmt::layer().log_internal_errors(false);
     let lines = lines.with_writer(std::io::stderr).with_ansi(false);
-    let lines = lines.with_filter(DynFilterFn::new(|_, _| lock(&SINK).is_none()));
+    let lines = lines.with_filter(DynFilterFn::new(|_, _| sink().is_none()));
     let _ = tracing_subscriber::registry().with(filter).with(lines).with(ToCallback).try_init();
     if let Err(error) = chosen {
         tracing::warn!("PEERCHANNEL_LOG is ignored: {error}");
@@ -115,7 +138,7 @@ struct ToCallback;
 
 impl<S: Subscriber> Layer<S> for ToCallback {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let Some(records) = lock(&SINK).as_ref().map(|(records, _)| records.clone()) else { return };
+        let Some(records) = sink() else { return };
         let mut message = String::new();
         let mut fields = String::new();
         event.record(&mut |field: &Field, value: &dyn fmt::Debug| {

@@ -93,33 +93,39 @@ impl Node {
     /// Waits until other members have the messages of all open nodes, and warns if they may not. The nodes stay open,
     /// because a later exit handler may use them.
     #[cfg(unix)]
-    pub(crate) fn flush_all() -> Result<(), Status> {
-        // A child of `fork` may have inherited the lock from another thread.
+    pub(crate) fn flush_at_exit() {
+        // A child of `fork` has none of the nodes' threads.
         if OPENED_BY.load(Ordering::Relaxed) != std::process::id() {
-            return Ok(());
+            return;
         }
-        let nodes: Vec<Arc<Self>> = lock(&NODES).values().map(|(node, _)| node.clone()).collect();
-        if nodes.is_empty() {
-            return Ok(());
+        if NODES.try_lock().is_ok_and(|nodes| nodes.is_empty()) {
+            return;
         }
-        let flush = |node: Arc<Self>| {
+        // This thread cannot run a runtime any more. If it exits from a signal handler, it may also hold any lock.
+        let flushing = std::thread::spawn(Self::flush_all);
+        let began = std::time::Instant::now();
+        while !flushing.is_finished() && began.elapsed() < EXIT_TIMEOUT + Duration::from_secs(1) {
+            std::thread::sleep(Duration::from_millis(2));
+        }
+    }
+
+    #[cfg(unix)]
+    fn flush_all() {
+        let mut nodes: Vec<Arc<Self>> = lock(&NODES).values().map(|(node, _)| node.clone()).collect();
+        nodes.retain(|node| node.process == std::process::id());
+        let mut tasks = Vec::new();
+        for node in &nodes {
             let dispatcher = node.dispatcher.clone();
-            node.runtime.spawn(async move {
+            tasks.push(node.runtime.spawn(async move {
                 if dispatcher.flush_at_exit(EXIT_TIMEOUT).await {
                     tracing::warn!("the process exits with messages that no other member has confirmed");
                 }
-            })
-        };
-        // The thread of an exit handler cannot run a runtime any more.
-        let flushing = std::thread::spawn(move || {
-            let own = nodes.iter().filter(|node| node.process == std::process::id());
-            let tasks: Vec<_> = own.map(|node| (node, flush(node.clone()))).collect();
-            for (node, task) in tasks {
-                // It is cancelled if another thread closes the node.
-                let _ = node.runtime.block_on(task);
-            }
-        });
-        flushing.join().map_err(|_| Status::Internal)
+            }));
+        }
+        for (node, task) in nodes.iter().zip(tasks) {
+            // It is cancelled if another thread closes the node.
+            let _ = node.runtime.block_on(task);
+        }
     }
 
     /// Starts a call on this thread, so that calls begin in order, and most publishes need no other thread.

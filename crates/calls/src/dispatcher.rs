@@ -76,14 +76,11 @@ impl Dispatcher {
     }
 
     /// Waits up to `limit` until other members have the node's messages, for a process that exits without closing it.
-    /// A node without a neighbor does not wait. Returns whether messages may be lost.
+    /// A node without a neighbor does not wait. Returns whether others may lack some.
     pub async fn flush_at_exit(&self, limit: Duration) -> bool {
         let Ok(mesh) = self.node.mesh() else { return false };
         let limit = if mesh.is_online() { limit } else { Duration::ZERO };
-        match timeout(limit, mesh.flush()).await {
-            Ok(Ok(()) | Err(FlushError::Left(_))) => false,
-            _ => mesh.store_status().is_none(),
-        }
+        !matches!(timeout(limit, mesh.flush()).await, Ok(Ok(()) | Err(FlushError::Left(_))))
     }
 }
 

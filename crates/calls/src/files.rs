@@ -8,7 +8,7 @@ use peerchannel_content::{
     ContentOptions, Download, Downloads, FileSender, Info, Kind, OfferError, Recipients, Source,
     TransferError,
 };
-use peerchannel_runtime::time::timeout;
+use peerchannel_runtime::time::{Instant, timeout};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
@@ -68,6 +68,7 @@ pub(crate) struct SendOptions {
     path: PathBuf,
     to: Option<String>,
     count: Option<usize>,
+    #[serde(default, deserialize_with = "Millis::if_present")]
     timeout: Option<Millis>,
 }
 
@@ -75,6 +76,7 @@ impl SendOptions {
     pub(crate) async fn send(self, node: &Node) -> Result<Value, Failure> {
         // Without the exchange itself, so that releasing that ends this call.
         let sender = node.find::<Exchange>(self.files)?.sender.clone();
+        let began = Instant::now();
         let to = match (self.to, self.count) {
             (Some(_), Some(_)) => return Err(Failure::invalid("give only one of to and count")),
             (Some(member), None) => {
@@ -86,7 +88,8 @@ impl SendOptions {
         let mut file = describe(source.info());
         file["skipped"] = source.skipped().iter().map(|path| path.to_string_lossy()).collect();
         let limit = self.timeout.map_or(Duration::MAX, Into::into);
-        let Ok(members) = timeout(limit, sender.send(source, to)).await else {
+        let Ok(members) = timeout(limit.saturating_sub(began.elapsed()), sender.send(source, to)).await
+        else {
             let message = format!("{} was not delivered within {} s", file["name"], limit.as_secs_f64());
             return Err(Failure::new("TimeoutError", message));
         };

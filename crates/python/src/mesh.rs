@@ -311,8 +311,9 @@ impl Mesh {
         let limit = timeout.map_or(Duration::MAX, |limit| limit.0);
         self.spawn(async move |joined| {
             // `leave` reports what is still missing.
-            let both = async { tokio::join!(joined.mesh.flush(), joined.settle()) };
-            let _ = tokio::time::timeout(limit, both).await;
+            let mesh = &joined.mesh;
+            let all = async { tokio::join!(mesh.flush(), mesh.flush_outbox(), joined.settle()) };
+            let _ = tokio::time::timeout(limit, all).await;
             Ok(())
         })
     }

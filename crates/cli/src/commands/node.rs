@@ -25,7 +25,7 @@ use peerchannel::{Directs, Events, Incoming, Mesh, MeshEvent, MetadataError, Nod
 use peerchannel_mqtt::Broker;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use self::command::{Command, Malformed, Request};
 use self::filter::{Rule, Rules};
@@ -95,6 +95,7 @@ pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> 
         rules: Rules::default(),
         hints: Hints::default(),
         leave_ref: None,
+        flush_timeout: Duration::ZERO,
         losses: Losses::default(),
         unwritten: None,
         expulsion: None,
@@ -152,6 +153,8 @@ struct Node {
     hints: Hints,
     // The `ref` of the `leave` command.
     leave_ref: Option<Reference>,
+    /// How long the `leave` command waits for other members to get the messages.
+    flush_timeout: Duration,
     losses: Losses,
     // A line taken from the inbox but not yet queued for stdout.
     unwritten: Option<String>,
@@ -388,7 +391,8 @@ impl Node {
                     Err(left) => self.fail(reference, "left", &left).await?,
                 },
             },
-            Command::Leave => {
+            Command::Leave(flush_timeout) => {
+                self.flush_timeout = flush_timeout;
                 self.leave_ref = reference;
                 return Ok(true);
             }
@@ -506,10 +510,12 @@ impl Node {
             mut requesting,
             mut responder,
             leave_ref,
+            flush_timeout,
             lines,
             ..
         } = self;
         // Finish the commands that came before `leave`, within a timeout.
+        let began = Instant::now();
         let mut receipts = None;
         let publishing = async {
             if let Some(order) = pending {
@@ -519,13 +525,18 @@ impl Node {
             join_all(receipts.insert(publisher.await.unwrap_or_default())).await;
         };
         if ended.is_ok() {
-            let _ = timeout(LEAVE_DRAIN, async { tokio::join!(publishing, responder.finish()) }).await;
+            let _ = timeout(flush_timeout.max(LEAVE_DRAIN), async {
+                tokio::join!(publishing, responder.finish())
+            })
+            .await;
         } else {
             drop(publishing);
         }
         if ended.is_ok() && receipts.is_none() {
             tracing::warn!("the neighbors are busy: not everything was published before leaving");
         }
+        // The events below name what is still missing.
+        let _ = timeout(flush_timeout.saturating_sub(began.elapsed()), mesh.flush()).await;
         mesh.leave().await;
         // Receipts and requests have failed by now, which their tasks report.
         for tasks in [&mut receipts.unwrap_or_default(), &mut requesting] {

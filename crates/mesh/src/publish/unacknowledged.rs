@@ -1,13 +1,15 @@
 //! The messages of a standalone node that no neighbor has acknowledged.
 //!
 //! Such a node commits its own messages while no neighbor is a custodian, so a commit does not show that they have left
-//! it. This module tracks that for a node that is about to leave. A message that no neighbor was there to get does not
-//! count, because the node also works alone.
+//! it. This module tracks that for a node that is about to leave. Because the node also works alone, only the end of each
+//! channel counts: the record ends with a message that a neighbor acknowledges, or that none was there to get.
 
 use peerchannel_wire::{ChannelName, Sequence};
 
 use super::acks::owed_ack;
 use super::{Env, Publisher};
+use crate::links::Links;
+use crate::output::Event;
 use crate::time::Time;
 
 /// The last messages of a channel that a [standalone](crate::Config::standalone) node has sent to its neighbors, and
@@ -34,6 +36,14 @@ pub(super) struct Tail {
     sent: Time,
 }
 
+impl Tail {
+    fn is_awaited(&self, links: &Links, channel: &ChannelName) -> bool {
+        // A later neighbor skips the messages as history.
+        let mut earlier = links.flooding().filter(|link| link.since <= self.sent);
+        earlier.any(|link| link.selection.as_ref().is_none_or(|selection| selection.includes(channel)))
+    }
+}
+
 impl Publisher {
     /// Records that the messages from `first` to `last` were sent.
     pub(super) fn extend_tail(
@@ -43,12 +53,13 @@ impl Publisher {
         channel: &ChannelName,
         (first, last): (Sequence, Sequence),
     ) {
-        if env.cx.config.standalone
-            && env.links.flooding().any(|link| owed_ack(env, link, channel).is_some())
-            && let Some(outgoing) = self.publishing.channels.get_mut(channel)
-        {
+        if !env.cx.config.standalone {
+            return;
+        }
+        let has_receiver = env.links.flooding().any(|link| owed_ack(env, link, channel).is_some());
+        if let Some(outgoing) = self.publishing.channels.get_mut(channel) {
             let first = outgoing.tail.map_or(first, |tail| tail.first);
-            outgoing.tail = Some(Tail { first, last, sent: now });
+            outgoing.tail = has_receiver.then_some(Tail { first, last, sent: now });
         }
     }
 
@@ -62,15 +73,23 @@ impl Publisher {
     }
 
     /// Implements `Node::unacknowledged`.
-    pub(crate) fn unacknowledged(&self, env: &Env<'_>) -> Vec<Unacknowledged> {
-        let mut all = Vec::new();
-        for (channel, outgoing) in &self.publishing.channels {
-            let Some(Tail { first, last, sent }) = outgoing.tail else { continue };
-            // A later neighbor skips them as history.
-            let is_awaited =
-                env.links.flooding().any(|link| link.since <= sent && owed_ack(env, link, channel).is_some());
-            all.push(Unacknowledged { channel: channel.clone(), first, last, is_awaited });
-        }
-        all
+    pub(crate) fn unacknowledged(&self, links: &Links) -> impl Iterator<Item = Unacknowledged> {
+        self.publishing.channels.iter().filter_map(|(channel, outgoing)| {
+            let tail = outgoing.tail?;
+            let is_awaited = tail.is_awaited(links, channel);
+            Some(Unacknowledged { channel: channel.clone(), first: tail.first, last: tail.last, is_awaited })
+        })
+    }
+
+    /// Returns the reports of this node's messages that are uncommitted, or that disconnecting cuts off.
+    pub(super) fn left_behind(&self, links: &Links) -> impl Iterator<Item = Event> {
+        self.publishing.channels.iter().filter_map(|(channel, outgoing)| {
+            let mut first = outgoing.committed.next();
+            if let Some(tail) = outgoing.tail.filter(|tail| tail.is_awaited(links, channel)) {
+                first = first.min(tail.first);
+            }
+            let last = outgoing.accepted;
+            (first <= last).then(|| Event::Uncommitted { channel: channel.clone(), first, last })
+        })
     }
 }

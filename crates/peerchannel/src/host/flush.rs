@@ -60,14 +60,10 @@ impl Flush {
         Ok(count(&pending))
     }
 
-    /// Returns the number of messages that a standalone node has committed itself, and no neighbor has acknowledged.
-    pub(crate) fn committed_alone(&self) -> u64 {
-        let Ok(core) = self.core() else { return 0 };
+    /// Returns the number of messages that a standalone node has sent only to neighbors that are gone.
+    pub(crate) fn abandoned(&self) -> u64 {
         let mut tails = self.unacknowledged().unwrap_or_default();
-        for tail in &mut tails {
-            tail.last = tail.last.min(core.last_committed(&tail.channel));
-        }
-        tails.retain(|tail| tail.first <= tail.last);
+        tails.retain(|tail| !tail.is_awaited);
         count(&tails)
     }
 

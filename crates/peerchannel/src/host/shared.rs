@@ -315,14 +315,6 @@ impl SharedCore {
         Sequence::new(position.get().saturating_sub(offset)).unwrap_or_default()
     }
 
-    /// Returns the sequence number of a channel's last committed message in the current epoch.
-    pub(super) fn last_committed(&self, channel: &ChannelName) -> Sequence {
-        let state = self.lock();
-        // All messages of a pruned channel are committed.
-        let Some(own) = state.channels.get(channel) else { return state.core.last_accepted(channel) };
-        Sequence::new(own.commitment.borrow().through.get().saturating_sub(own.offset)).unwrap_or_default()
-    }
-
     /// Waits until a handle has published. Cancel safe.
     pub(crate) async fn published(&self) {
         self.published.notified().await;

@@ -134,6 +134,11 @@ impl Backlog {
         }
     }
 
+    /// Returns whether no entry waits to be sent.
+    pub(super) fn is_empty(&self) -> bool {
+        self.ahead.is_empty() && self.passed.is_empty()
+    }
+
     pub(super) fn queue(&self, channel: &ChannelName) -> Queue {
         if self.held.contains(channel) {
             return Queue::Held;

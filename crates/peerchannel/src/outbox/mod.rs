@@ -279,16 +279,27 @@ impl Outbox {
     /// Waits until every message has either been removed from the outbox or been left on disk for a later
     /// run. Then waits for the removals to be synced. Cancel safe.
     pub(crate) async fn flushed(&self, host: &Host) -> Result<(), Left> {
+        self.wait_until(host, |state| state.pending == 0).await?;
+        // A failure is reported as an event, and the removals are retried.
+        let _ = self.writer.submit(|_| {}).synced().await;
+        Ok(())
+    }
+
+    /// Waits until the core has accepted every queued message. Cancel safe.
+    pub(crate) async fn sent(&self, host: &Host) -> Result<(), Left> {
+        // Without a neighbor, the pump does not even find that there is no entry.
+        self.wait_until(host, |state| state.pending == 0 || state.backlog.is_empty()).await
+    }
+
+    async fn wait_until(&self, host: &Host, holds: fn(&State) -> bool) -> Result<(), Left> {
         let mut emptied = self.emptied.subscribe();
         let mut readiness = host.watches().readiness();
-        while self.lock().pending > 0 {
+        while !holds(&self.lock()) {
             tokio::select! {
                 _ = emptied.changed() => {}
                 changed = readiness.changed() => changed.map_err(|_| Left)?,
             }
         }
-        // A failure is reported as an event, and the removals are retried.
-        let _ = self.writer.submit(|_| {}).synced().await;
         Ok(())
     }
 

@@ -13,7 +13,8 @@ use super::error::{CommitError, Left};
 #[error("no custodian took over {uncommitted} of this node's messages and {not_handed_off} in its custody")]
 #[non_exhaustive]
 pub struct LeaveError {
-    /// The number of this node's messages that were never committed.
+    /// The number of this node's messages that were never committed, or only by this node itself, although it had a
+    /// neighbor.
     pub uncommitted: u64,
     /// The number of committed messages in this node's custody that no other custodian took.
     pub not_handed_off: u64,

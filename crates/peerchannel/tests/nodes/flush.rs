@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::try_join_all;
 use peerchannel::error::FlushError;
-use peerchannel::{Bytes, Mesh, Role, SimulatedDisk, StoreOptions, Subscription};
-use tokio::time::{Instant, sleep};
+use peerchannel::{Bytes, Channels, Mesh, Role, SimulatedDisk, StoreOptions, Subscription};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::world::{World, next_message, within};
 
@@ -98,6 +98,48 @@ async fn uncommitted_message_in_the_outbox_is_reported_as_stored() {
     sender.channel("c").publish("message").await.unwrap();
     let error = sender.flush_and_leave(LIMIT).await.unwrap_err();
     assert_eq!((error.uncommitted, error.is_stored), (1, true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn flush_sends_what_the_outbox_has_queued_but_waits_for_no_archive() {
+    let mut world = World::new();
+    let outbox = StoreOptions::on_disk(SimulatedDisk::default()).outbox_only().require_archive(Channels::All);
+    let sender = world.behind(None, "sender").store_with(outbox).await.unwrap();
+    assert_eq!(within(sender.flush()).await, Ok(()));
+    sender.channel("c").publish("queued").await.unwrap();
+    assert!(timeout(LIMIT, sender.flush()).await.is_err());
+
+    let reader = world.behind(Some(&sender), "reader").await.unwrap();
+    let mut inbox = reader.channel("c").subscribe();
+    assert_eq!(within(sender.flush()).await, Ok(()));
+    assert_eq!(next_message(&mut inbox).await.text(), "queued");
+    assert!(timeout(LIMIT, sender.flush_outbox()).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_leaves_although_the_caller_stops_waiting_for_its_flush() {
+    let alone = World::new().behind(None, "alone").await.unwrap();
+    alone.channel("c").publish("message").await.unwrap();
+    assert!(timeout(LIMIT / 2, alone.flush_and_leave(LIMIT)).await.is_err());
+    sleep(LIMIT).await;
+    assert!(alone.members().await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn standalone_node_that_leaves_at_once_reports_what_has_not_arrived() {
+    for count in [1, 20] {
+        let mut world = World::new();
+        let (sender, _reader) = standalone_pair(&mut world).await;
+        world.network.set_line(sender.local_address(), 10_000_000, 10_000_000);
+        for number in 0..count {
+            sender.channel("c").publish(large(number)).await.unwrap();
+        }
+        let began = Instant::now();
+        let lost =
+            sender.flush_and_leave(Duration::ZERO).await.map_or_else(|error| error.uncommitted, |()| 0);
+        assert!(began.elapsed() <= Duration::from_secs(2));
+        assert!(if count == 1 { lost == 0 } else { (1..20).contains(&lost) }, "{lost} of {count}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -230,7 +230,7 @@ pub enum GroupError {
     /// A change to the group is not known to be stored, for this reason. It may still take effect.
     #[error("the change is not confirmed, but may take effect: {0}")]
     Unconfirmed(String),
-    /// The group [requires an archive](Group::require_archive), and no member is one. The worker has run no job.
+    /// The group [requires an archive](Group::require_archive), and no member knows of one. The worker has run no job.
     #[error("the group requires an archive of its channels, but none was found: start it")]
     NoArchive,
 }
@@ -348,7 +348,7 @@ impl Group {
         self
     }
 
-    /// Makes the worker wait until an archive of its channels is a member. With
+    /// Makes the worker wait until it [knows an archive](Mesh::has_archive_for) of its channels. With
     /// [`until_caught_up`](Self::until_caught_up) it fails instead, as [`check_archive`](Self::check_archive) does.
     /// Default: it also works without one.
     ///
@@ -359,8 +359,8 @@ impl Group {
         self
     }
 
-    /// Waits until this node has found the mesh, and then up to 3 s for an archive of the group's channels to appear
-    /// among the members. Cancel safe.
+    /// Waits until this node has found the mesh, and then up to 3 s for an archive of the group's channels to be
+    /// [known](Mesh::has_archive_for). Cancel safe.
     ///
     /// # Errors
     /// [`GroupError::NoArchive`], [`GroupError::Left`], or that of an invalid name.
@@ -415,7 +415,8 @@ impl Group {
         settings.check_rights(settings.mesh.rights())?;
         // Closing the worker reports what is not saved.
         settings.mesh.channel(settings.names.workers()).exempt_from_flush();
-        settings.mesh.channel(settings.dead_letters.as_str()).exempt_from_flush();
+        // The application may publish in any other channel of dead letters.
+        settings.mesh.channel(settings.names.default_dead_letters()).exempt_from_flush();
         Ok(Consumer::start(settings, concurrency, self.until_caught_up))
     }
 }

@@ -74,7 +74,8 @@ pub(super) enum Command {
     Bans,
     Permission(PermissionCommand),
     Refresh,
-    Leave,
+    /// Flushes for this long first.
+    Leave(Duration),
 }
 
 /// A message to publish.
@@ -209,7 +210,7 @@ mod tests {
         check(r#"{"cmd":"suspend"}"#, Command::Suspend);
         check(r#"{"cmd":"bans"}"#, Command::Bans);
         check(r#"{"cmd":"metadata","payload":"away"}"#, Command::Metadata(b"away".to_vec()));
-        check(r#" {"cmd":"leave"} "#, Command::Leave);
+        check(r#" {"cmd":"leave"} "#, Command::Leave(Duration::ZERO));
         let id = "ab".repeat(32);
         let ban = |lasts| Command::Ban { node: id.parse().unwrap(), lasts };
         check(&format!(r#"{{"cmd":"ban","node":"{id}"}}"#), ban(BAN_TIME));

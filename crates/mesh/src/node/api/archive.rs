@@ -265,8 +265,10 @@ impl Node {
 
     /// Returns the messages that this node has sent and no neighbor has acknowledged, if it is
     /// [standalone](crate::Config::standalone). Those of a channel that has been idle for a minute are forgotten.
-    pub fn unacknowledged(&mut self) -> Vec<Unacknowledged> {
-        self.publish.unacknowledged(&publish_env!(self))
+    /// [`leave`](Self::leave) treats those that are still awaited like uncommitted ones.
+    #[must_use]
+    pub fn unacknowledged(&self) -> Vec<Unacknowledged> {
+        self.publish.unacknowledged(&self.links).collect()
     }
 
     /// Requests delivery of the messages published in `channels` since `since_ms`, even in streams that this

@@ -432,13 +432,7 @@ impl Publisher {
     /// counts as failed as soon as the node disconnects, even if its links take longer to close.
     pub(crate) fn report_failed_handoff(&mut self, env: &mut Env<'_>) {
         let events: Vec<Event> = self
-            .publishing
-            .uncommitted()
-            .map(|(channel, outgoing)| Event::Uncommitted {
-                channel: channel.clone(),
-                first: outgoing.committed.next(),
-                last: outgoing.accepted,
-            })
+            .left_behind(env.links)
             .chain(self.pending_handoff(env.cx, env.store).map(Event::HandoffFailed))
             .collect();
         for event in events {

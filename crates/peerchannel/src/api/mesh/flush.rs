@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use peerchannel_runtime::time::timeout;
 use peerchannel_wire::Channels;
+use tokio::sync::oneshot;
 
 use super::Mesh;
 use crate::types::{FlushError, LeaveError};
@@ -12,10 +13,12 @@ use crate::types::{FlushError, LeaveError};
 impl Mesh {
     /// Waits until other members have the reliable messages that this node has published so far, in all channels.
     ///
-    /// Each is then [committed](crate::Published::committed), and has left the [outbox](Self::flush_outbox). That
-    /// includes the publishes that are still waiting with [`wait_online`](crate::channel::Publish::wait_online). A
-    /// [standalone](crate::Join::standalone) node commits messages itself, so it waits until a neighbor has
-    /// acknowledged those that it published while it had one.
+    /// Each is then [committed](crate::Published::committed). That includes those that are queued in the outbox, or
+    /// still waiting with [`wait_online`](crate::channel::Publish::wait_online). [`flush_outbox`](Self::flush_outbox)
+    /// also waits for the archives.
+    ///
+    /// A [standalone](crate::Join::standalone) node commits messages itself, so it waits until a neighbor has
+    /// acknowledged the last one of each channel, unless it had no neighbor when it sent that.
     ///
     /// Without a custodian this waits indefinitely; add a timeout if needed. Cancel safe.
     ///
@@ -24,7 +27,9 @@ impl Mesh {
     pub async fn flush(&self) -> Result<(), FlushError> {
         let host = self.driver.host();
         host.turns().drain().await;
-        self.flush_outbox().await?;
+        if let Some(outbox) = self.driver.parts().outbox() {
+            outbox.sent(host).await?;
+        }
         let committed = host.flush().committed().await;
         self.driver.parts().writes().flushed().await?;
         match host.flush().acknowledged().await? {
@@ -33,13 +38,12 @@ impl Mesh {
         }
     }
 
-    /// [Flushes](Self::flush) for up to `limit`, and then [leaves](Self::leave). A standalone node flushes for at least
-    /// `leave_timeout`.
+    /// [Flushes](Self::flush) for up to `limit`, and then [leaves](Self::leave).
     ///
     /// Unlike [`leave_within`](Self::leave_within), it neither waits for a member to take over the messages of other
     /// publishers, nor fails if none does. The last member of a mesh therefore leaves at once.
     ///
-    /// If the future is dropped during the flush, the node stays in the mesh.
+    /// Dropping the future does not cancel leaving.
     ///
     /// # Errors
     /// [`LeaveError`] if other members may lack some of this node's messages. The node has left regardless.
@@ -55,17 +59,18 @@ impl Mesh {
     /// # Ok(()) }
     /// ```
     pub async fn flush_and_leave(&self, limit: Duration) -> Result<(), LeaveError> {
-        let host = self.driver.host();
-        // Leaving gives a message that time to be committed, which is enough for any other node.
-        let limit = if host.is_standalone() { limit.max(host.config().leave_timeout) } else { limit };
-        if !limit.is_zero() {
+        let mesh = self.clone();
+        let (done, left) = oneshot::channel();
+        self.driver.spawn(async move {
             // What is still missing is counted below.
-            let _ = timeout(limit, self.flush()).await;
-        }
-        let committed_alone = host.flush().committed_alone();
-        self.leave().await;
-        let readiness = host.watches().current();
-        let uncommitted = readiness.unflushed + committed_alone;
+            let _ = timeout(limit, mesh.flush()).await;
+            let abandoned = mesh.driver.host().flush().abandoned();
+            mesh.leave().await;
+            let _ = done.send(abandoned);
+        });
+        let abandoned = left.await.unwrap_or_default();
+        let readiness = self.driver.host().watches().current();
+        let uncommitted = readiness.unflushed + abandoned;
         if uncommitted == 0 {
             return Ok(());
         }

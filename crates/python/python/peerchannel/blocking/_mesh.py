@@ -245,7 +245,7 @@ class Mesh:
             start: Where a new group begins: at the oldest stored message, at the next new one, or
                 at the messages of this age.
             until_caught_up: End once the whole group has finished every message.
-            require_archive: Run no job until an archive of the channel is a member. With
+            require_archive: Run no job until an archive of the channel is known. With
                 `until_caught_up`, end with a `GroupError` if there is none. Otherwise a worker
                 may take a group whose archive is down for a new one, with nothing to do.
         """

@@ -65,7 +65,7 @@ enum Written {
     Reinstate { names: Vec<String> },
     SetRights { name: String, rights: String, roles: Option<Vec<String>> },
     Refresh {},
-    Leave {},
+    Leave { timeout_ms: Option<u64> },
 }
 
 #[derive(Debug, Deserialize)]
@@ -228,7 +228,7 @@ fn check(written: Written) -> Result<Command, String> {
             Command::Permission(PermissionCommand::SetRights(name, parse_rights(&rights, roles)?))
         }
         Written::Refresh {} => Command::Refresh,
-        Written::Leave {} => Command::Leave,
+        Written::Leave { timeout_ms } => Command::Leave(Duration::from_millis(timeout_ms.unwrap_or(0))),
     })
 }
 
