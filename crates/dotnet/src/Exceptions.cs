@@ -72,6 +72,18 @@ public sealed class RequestException : MeshException
     public bool MayHaveArrived { get; }
 }
 
+/// <summary>No other member has a name or an id, or several have.</summary>
+public sealed class MemberException : MeshException
+{
+    internal MemberException(string message, string code) : base(message, code) { }
+}
+
+/// <summary>A member did not confirm a direct message.</summary>
+public sealed class DirectException : MeshException
+{
+    internal DirectException(string message, string code) : base(message, code) { }
+}
+
 /// <summary>A worker of a consumer group could not start, or could not save its results.</summary>
 public sealed class GroupException : MeshException
 {

@@ -24,6 +24,9 @@ public sealed class GroupOptions(string name)
     /// <summary>Stops the worker when no job is left.</summary>
     public bool UntilCaughtUp { get; set; }
 
+    /// <summary>Waits for an archive before it takes jobs, or with <see cref="UntilCaughtUp"/> fails without one.</summary>
+    public bool RequireArchive { get; set; }
+
     /// <summary>Receives the group's losses, dead letters and warnings. The default writes them to stderr.</summary>
     public Action<Report>? OnReport { get; set; }
 
@@ -35,6 +38,7 @@ public sealed class GroupOptions(string name)
         selection["backoff"] = Backoff;
         selection["deadLetters"] = DeadLetters;
         selection["untilCaughtUp"] = UntilCaughtUp;
+        selection["requireArchive"] = RequireArchive;
         if (Since is { } age)
         {
             selection["start"] = age == TimeSpan.Zero ? "new" : new JsonObject { ["age"] = age };

@@ -92,6 +92,34 @@ public sealed class Mesh : IDisposable
     public Task<IReadOnlyList<Member>> WaitMembersAsync(CancellationToken cancellationToken = default) =>
         ListAsync("waitMembers", cancellationToken);
 
+    /// <summary>Waits for the other live member that has a name or a node id.</summary>
+    /// <param name="name">The member's name, its node id, or the short form of that.</param>
+    /// <param name="timeout">How long to wait for it to appear. The default is 5 s.</param>
+    /// <param name="cancellationToken">Cancels the wait.</param>
+    /// <exception cref="MemberException">No such member appeared, or there are several.</exception>
+    public async Task<Member> FindMemberAsync(string name, TimeSpan? timeout = null, CancellationToken cancellationToken = default)
+    {
+        var lookup = new JsonObject { ["member"] = name ?? throw new ArgumentNullException(nameof(name)), ["timeout"] = timeout };
+        Reply reply = await node.RunAsync("findMember", lookup, null, cancellationToken).ConfigureAwait(false);
+        return new Member((JsonObject)reply.Value!);
+    }
+
+    /// <summary>Sends a message to one member, and waits until that member has it.</summary>
+    /// <param name="to">A name or an id, as for <see cref="FindMemberAsync"/>.</param>
+    /// <param name="payload">The message.</param>
+    /// <param name="cancellationToken">Cancels the wait. The message may still arrive.</param>
+    /// <exception cref="MemberException">No such member appeared within 5 s, or there are several.</exception>
+    /// <exception cref="DirectException">The member did not confirm the message.</exception>
+    public Task SendDirectAsync(string to, byte[] payload, CancellationToken cancellationToken = default)
+    {
+        var lookup = new JsonObject { ["member"] = to ?? throw new ArgumentNullException(nameof(to)) };
+        return node.RunAsync("sendDirect", lookup, payload ?? throw new ArgumentNullException(nameof(payload)), cancellationToken);
+    }
+
+    /// <summary>Sends a text to one member, in UTF-8.</summary>
+    public Task SendDirectAsync(string to, string text, CancellationToken cancellationToken = default) =>
+        SendDirectAsync(to, JsonWriter.Utf8.GetBytes(text), cancellationToken);
+
     /// <summary>Replaces this member's <see cref="Member.Metadata"/>, of up to 512 bytes.</summary>
     public Task SetMetadataAsync(byte[] metadata, CancellationToken cancellationToken = default) =>
         node.RunAsync("setMetadata", null, metadata, cancellationToken);
@@ -112,6 +140,10 @@ public sealed class Mesh : IDisposable
     /// <summary>Makes all members refuse a ticket from <see cref="AdmitByTicketAsync"/>.</summary>
     public Task RevokeTicketAsync(string ticket, CancellationToken cancellationToken = default) =>
         node.RunAsync("revokeTicket", ticket ?? throw new ArgumentNullException(nameof(ticket)), null, cancellationToken);
+
+    /// <summary>Waits until other members have the reliable messages that this node has published so far.</summary>
+    /// <exception cref="PublishException">A standalone node has lost its neighbors before one acknowledged them (<c>unanswered</c>).</exception>
+    public Task FlushAsync(CancellationToken cancellationToken = default) => node.RunAsync("flush", null, null, cancellationToken);
 
     /// <summary>Waits until other members have this node's messages, and leaves the mesh.</summary>
     /// <exception cref="LeaveException">The timeout passed first. The node has left all the same.</exception>

@@ -66,6 +66,9 @@ public sealed class MeshOptions
     /// <summary>The number of messages that may wait in each subscription.</summary>
     public int? QueueItems { get; set; }
 
+    /// <summary>The library's settings by name, such as <c>Settings["max_message"] = "8MB"</c>. An unknown name fails the join.</summary>
+    public IDictionary<string, string> Settings { get; } = new SortedDictionary<string, string>(StringComparer.Ordinal);
+
     internal bool? ChosenEcho { get; private set; }
 
     internal JsonObject ToJson(string mesh)
@@ -73,6 +76,11 @@ public sealed class MeshOptions
         if (Store is null && Keep.Count > 0)
         {
             throw new ArgumentException("Keep needs a Store");
+        }
+        var settings = new JsonObject();
+        foreach (KeyValuePair<string, string> setting in Settings)
+        {
+            settings[setting.Key] = setting.Value;
         }
         return new JsonObject
         {
@@ -87,6 +95,7 @@ public sealed class MeshOptions
             ["selective"] = Selective,
             ["queueBytes"] = QueueBytes,
             ["queueItems"] = QueueItems,
+            ["settings"] = settings,
             ["native"] = new JsonObject
             {
                 ["listen"] = Listen,

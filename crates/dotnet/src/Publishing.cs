@@ -14,6 +14,9 @@ public sealed class PublishOptions
     /// <summary>The message's headers.</summary>
     public IDictionary<string, string> Headers { get; } = new Dictionary<string, string>();
 
+    /// <summary>The time before which no consumer group runs the message as a job. Subscribers get it at once.</summary>
+    public DateTimeOffset? Due { get; set; }
+
     /// <summary>Sends the message only this many links far, up to 64. It may then be lost, and has at most 32 KiB.</summary>
     public int? Hops { get; set; }
 
@@ -27,6 +30,7 @@ public sealed class PublishOptions
         ["key"] = Key is null ? null : JsonWriter.Utf8.GetBytes(Key),
         ["id"] = Id,
         ["headers"] = Headers.Count == 0 ? null : Headers.Select(header => new[] { header.Key, header.Value }),
+        ["due"] = Due is { } due ? Math.Max(due.ToUnixTimeMilliseconds(), 0) : null,
         ["hops"] = Hops,
         ["volatile"] = IsVolatile ? true : null,
     };

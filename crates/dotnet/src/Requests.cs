@@ -6,7 +6,7 @@ namespace PeerChannel;
 /// <summary>The options of one request.</summary>
 public sealed class RequestOptions
 {
-    /// <summary>The node id of the member to ask. The default is any member that serves the channel.</summary>
+    /// <summary>The name or node id of the member to ask. The default is any member that serves the channel.</summary>
     public string? To { get; set; }
 
     /// <summary>How long to wait for the reply. The default is 10 s.</summary>

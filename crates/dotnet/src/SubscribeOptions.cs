@@ -17,6 +17,9 @@ public sealed class SubscribeOptions
     /// <summary>Slows the publishers down when its queue is full, instead of dropping messages and reporting that.</summary>
     public bool Lossless { get; set; }
 
+    /// <summary>Also delivers this node's own messages, as <see cref="MeshOptions.Echo"/> does for all subscriptions.</summary>
+    public bool Echo { get; set; }
+
     internal JsonObject ToJson(JsonObject selection)
     {
         bool tracksCursor = TrackCursor || Cursor is not null;
@@ -25,6 +28,7 @@ public sealed class SubscribeOptions
         selection["from"] = Cursor;
         selection["tracksCursor"] = tracksCursor;
         selection["lossless"] = Lossless;
+        selection["echo"] = Echo;
         return selection;
     }
 }
@@ -33,6 +37,9 @@ public sealed class SubscribeOptions
 public sealed class History
 {
     private History(object json) => Json = json;
+
+    /// <summary>All messages that members retain or archive.</summary>
+    public static History All { get; } = new("all");
 
     /// <summary>The latest value of each key.</summary>
     public static History Latest { get; } = new("latest");

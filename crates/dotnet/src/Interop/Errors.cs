@@ -17,6 +17,8 @@ internal static class Errors
             "JoinError" => new JoinException(message.Replace("`allowWeakPassword: ", "`AllowWeakPassword = ").Replace("`open: ", "`Open = "), code),
             "PublishError" => new PublishException(message, code),
             "RequestError" => new RequestException(message, code, error.Flag("mayHaveArrived")),
+            "MemberError" => new MemberException(message, code),
+            "DirectError" => new DirectException(message, code),
             "GroupError" => new GroupException(message, code),
             "LeaveError" => new LeaveException(message, error.Integer("uncommitted")),
             _ => new MeshException(message, code),
