@@ -84,6 +84,12 @@ public sealed class DirectException : MeshException
     internal DirectException(string message, string code) : base(message, code) { }
 }
 
+/// <summary>A file or a folder cannot be sent, or files cannot be received.</summary>
+public sealed class FileException : MeshException
+{
+    internal FileException(string message, string code) : base(message, code) { }
+}
+
 /// <summary>A worker of a consumer group could not start, or could not save its results.</summary>
 public sealed class GroupException : MeshException
 {
@@ -93,8 +99,15 @@ public sealed class GroupException : MeshException
 /// <summary>The node has left with messages that no other member is known to have.</summary>
 public sealed class LeaveException : MeshException
 {
-    internal LeaveException(string message, long uncommitted) : base(message, "uncommitted") => Uncommitted = uncommitted;
+    internal LeaveException(string message, long uncommitted, bool isStored) : base(message, "uncommitted")
+    {
+        Uncommitted = uncommitted;
+        IsStored = isStored;
+    }
 
     /// <summary>The number of those messages.</summary>
     public long Uncommitted { get; }
+
+    /// <summary>Whether the node's store or outbox has them, so that its next run sends them.</summary>
+    public bool IsStored { get; }
 }

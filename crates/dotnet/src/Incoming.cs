@@ -3,7 +3,7 @@ using PeerChannel.Interop;
 
 namespace PeerChannel;
 
-/// <summary>An item of a subscription: a <see cref="MeshMessage"/> or a <see cref="Report"/>.</summary>
+/// <summary>An item of a subscription: a <see cref="MeshMessage"/>, a <see cref="DirectMessage"/> or a <see cref="Report"/>.</summary>
 public abstract class Incoming
 {
     private protected Incoming() { }

@@ -120,6 +120,17 @@ public sealed class Mesh : IDisposable
     public Task SendDirectAsync(string to, string text, CancellationToken cancellationToken = default) =>
         SendDirectAsync(to, JsonWriter.Utf8.GetBytes(text), cancellationToken);
 
+    /// <summary>Subscribes to the direct messages that arrive from now on.</summary>
+    public async Task<DirectSubscription> SubscribeDirectAsync(CancellationToken cancellationToken = default) =>
+        new((await node.CreateAsync("directs", null, null, cancellationToken).ConfigureAwait(false)).Call);
+
+    /// <summary>Returns this node's links, and the results of its resolvers.</summary>
+    public async Task<MeshStatus> GetStatusAsync(CancellationToken cancellationToken = default) =>
+        new((JsonObject)(await node.RunAsync("status", null, null, cancellationToken).ConfigureAwait(false)).Value!);
+
+    /// <summary>Makes the node ask its resolvers at once. It does not wait for their answers.</summary>
+    public Task RefreshAsync(CancellationToken cancellationToken = default) => node.RunAsync("refresh", null, null, cancellationToken);
+
     /// <summary>Replaces this member's <see cref="Member.Metadata"/>, of up to 512 bytes.</summary>
     public Task SetMetadataAsync(byte[] metadata, CancellationToken cancellationToken = default) =>
         node.RunAsync("setMetadata", null, metadata, cancellationToken);

@@ -105,6 +105,10 @@ public sealed class MeshChannel
     public Task ConsumeAsync(GroupOptions options, Func<Job, CancellationToken, Task> handler, CancellationToken cancellationToken = default) =>
         Worker.RunAsync(node, options.For(Selection.Channel(Name)), handler, cancellationToken);
 
+    /// <summary>Starts to exchange files and folders in this channel. A node has one exchange for each channel at a time.</summary>
+    public async Task<FileExchange> OpenFilesAsync(FileExchangeOptions? options = null, CancellationToken cancellationToken = default) =>
+        new((await node.CreateAsync("files", (options ?? new FileExchangeOptions()).ToJson(Name), null, cancellationToken).ConfigureAwait(false)).Call);
+
     private async Task FinishAsync(Call call, CancellationToken cancellationToken)
     {
         using (call)

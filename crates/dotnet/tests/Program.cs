@@ -7,7 +7,7 @@ if (args.Length == 2 && args[0] == ClosingTests.ExitMode)
     ClosingTests.SendAndExit(args[1]);
     return 0;
 }
-MethodInfo[] tests = [.. new[] { typeof(MeshTests), typeof(ContractTests), typeof(ShapeTests), typeof(ClosingTests) }
+MethodInfo[] tests = [.. new[] { typeof(MeshTests), typeof(FeatureTests), typeof(ContractTests), typeof(ShapeTests), typeof(ClosingTests) }
     .SelectMany(type => type.GetMethods(BindingFlags.Public | BindingFlags.Static))
     .Where(test => args.Length == 0 || test.Name.Contains(args[0]))];
 int failed = 0;

@@ -19,8 +19,9 @@ internal static class Errors
             "RequestError" => new RequestException(message, code, error.Flag("mayHaveArrived")),
             "MemberError" => new MemberException(message, code),
             "DirectError" => new DirectException(message, code),
+            "FileError" => new FileException(message, code),
             "GroupError" => new GroupException(message, code),
-            "LeaveError" => new LeaveException(message, error.Integer("uncommitted")),
+            "LeaveError" => new LeaveException(message, error.Integer("uncommitted"), error.Flag("isStored")),
             _ => new MeshException(message, code),
         };
     }

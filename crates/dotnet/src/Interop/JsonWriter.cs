@@ -16,6 +16,8 @@ internal sealed class JsonObject : Dictionary<string, object?>
     public bool Flag(string name) => (bool)this[name]!;
 
     public byte[] Bytes(string name) => [.. ((List<object?>)this[name]!).Select(item => (byte)(long)item!)];
+
+    public IEnumerable<T> Items<T>(string name) => ((List<object?>)this[name]!).Cast<T>();
 }
 
 /// <summary>Writes commands. .NET Framework has no suitable JSON library, and the package has no dependencies.</summary>
