@@ -27,7 +27,7 @@ public sealed class GroupOptions(string name)
     /// <summary>Waits for an archive before it takes jobs, or with <see cref="UntilCaughtUp"/> fails without one.</summary>
     public bool RequireArchive { get; set; }
 
-    /// <summary>Receives the group's losses, dead letters and warnings. The default writes them to stderr.</summary>
+    /// <summary>Receives the group's losses, dead letters and warnings. The default logs them.</summary>
     public Action<Report>? OnReport { get; set; }
 
     internal (JsonObject Command, Action<Report>? OnReport) For(JsonObject selection)

@@ -41,6 +41,8 @@ public sealed class Mesh : IDisposable
 
     internal bool HasLeft { get; private set; }
 
+    internal ExitFlush ExitFlush => node.ExitFlush;
+
     /// <summary>Raised when the node has left the mesh, for whatever reason.</summary>
     internal event Action? Left;
 
@@ -50,14 +52,17 @@ public sealed class Mesh : IDisposable
     /// <param name="cancellationToken">Cancels the join.</param>
     /// <exception cref="JoinException">The node could not start.</exception>
     public static Task<Mesh> JoinAsync(string mesh, MeshOptions options, CancellationToken cancellationToken = default) =>
-        JoinAsync(options.ToJson(mesh), cancellationToken);
+        JoinAsync(options.For(mesh), cancellationToken);
 
-    internal static async Task<Mesh> JoinAsync(JsonObject options, CancellationToken cancellationToken)
+    internal static async Task<Mesh> JoinAsync(JoinOptions options, CancellationToken cancellationToken)
     {
         var node = new Node();
         try
         {
-            Reply joined = await node.RunAsync("join", options, null, cancellationToken).ConfigureAwait(false);
+            long[] resolvers = await Task.WhenAll(options.Resolvers.Select(it => ResolverQueries.StartAsync(node, it, cancellationToken))).ConfigureAwait(false);
+            Reply joined = await node.RunAsync("join", options.With(resolvers), null, cancellationToken).ConfigureAwait(false);
+            node.LeavesBeforeClosing = resolvers.Length > 0;
+            node.ExitFlush.HasOutbox = (options.Native["store"] ?? options.Native["outbox"]) is not null;
             return new Mesh(node, (JsonObject)joined.Value!);
         }
         catch
@@ -163,7 +168,7 @@ public sealed class Mesh : IDisposable
         await node.RunAsync("leave", timeout, null, CancellationToken.None).ConfigureAwait(false);
     }
 
-    /// <summary>Leaves the mesh within 2 s, and logs a warning if messages may be lost.</summary>
+    /// <summary>Leaves the mesh within 2 s, or 4 s if it is standalone, and logs a warning if messages may be lost.</summary>
     /// <remarks>It then waits for the node's threads, which a slow disk or a silent name server can delay.</remarks>
     public void Dispose() => node.Dispose();
 
@@ -171,13 +176,6 @@ public sealed class Mesh : IDisposable
     /// <inheritdoc cref="Dispose"/>
     public ValueTask DisposeAsync() => new(Task.Run(Dispose));
 #endif
-
-    /// <summary>Asks the library, which knows of a change before <see cref="IsOnline"/> does.</summary>
-    internal async Task<bool> AskOnlineAsync()
-    {
-        Reply status = await node.RunAsync("status", null, null, CancellationToken.None).ConfigureAwait(false);
-        return ((JsonObject)status.Value!).Flag("online");
-    }
 
     private async Task<IReadOnlyList<Member>> ListAsync(string command, CancellationToken cancellationToken)
     {
@@ -216,11 +214,11 @@ public sealed class Mesh : IDisposable
                 online.Set(change.Type == "online");
                 break;
             case "lagged":
-                online.Set(await AskOnlineAsync().ConfigureAwait(false));
+                online.Set((await GetStatusAsync().ConfigureAwait(false)).IsOnline);
                 break;
             case "refused" or "resolver_failed":
                 // These explain why a program finds no mesh.
-                Errors.Warn(change.Description);
+                MeshLog.Warn(change.Description);
                 if (change is { Type: "refused", Reason: "credential" or "ticket" })
                 {
                     online.Refuse(change);
@@ -233,7 +231,7 @@ public sealed class Mesh : IDisposable
         }
         catch (Exception error)
         {
-            Errors.Warn($"a handler of Mesh.Changed failed: {error}");
+            MeshLog.Warn($"a handler of Mesh.Changed failed: {error}");
         }
     }
 }

@@ -33,6 +33,10 @@ public sealed class MeshChannel
         }
         byte[] command = options is null ? plainPublish : JsonWriter.Command("publish", options.ToJson(Name));
         Call call = node.Start(command, payload ?? throw new ArgumentNullException(nameof(payload)));
+        if (Shutdown.HasBegun)
+        {
+            node.ExitFlush.RunAsync().GetAwaiter().GetResult();
+        }
         return call.Id == NativeMethods.Ok ? Task.CompletedTask : FinishAsync(call, cancellationToken);
     }
 

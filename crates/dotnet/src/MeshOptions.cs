@@ -29,6 +29,9 @@ public sealed class MeshOptions
     /// <summary>How to find other members, such as <c>static:HOST:PORT</c>. The default is <c>lan</c>.</summary>
     public IList<string> Resolvers { get; } = [];
 
+    /// <summary>Resolvers of your own. With any, <see cref="Resolvers"/> has no default.</summary>
+    public IList<IMeshResolver> CustomResolvers { get; } = [];
+
     /// <summary>The UDP address, such as <c>:4555</c>. The default is any free port.</summary>
     public string? Listen { get; set; }
 
@@ -71,7 +74,7 @@ public sealed class MeshOptions
 
     internal bool? ChosenEcho { get; private set; }
 
-    internal JsonObject ToJson(string mesh)
+    internal JoinOptions For(string mesh)
     {
         if (Store is null && Keep.Count > 0)
         {
@@ -82,7 +85,7 @@ public sealed class MeshOptions
         {
             settings[setting.Key] = setting.Value;
         }
-        return new JsonObject
+        var json = new JsonObject
         {
             ["mesh"] = mesh ?? throw new ArgumentNullException(nameof(mesh)),
             ["name"] = Name,
@@ -112,6 +115,7 @@ public sealed class MeshOptions
                 ["standalone"] = Standalone,
             },
         };
+        return new JoinOptions(json, [.. CustomResolvers]);
     }
 }
 

@@ -107,7 +107,7 @@ internal static class Server
             catch (Exception error)
             {
                 failure = Errors.Reason(error);
-                Errors.Warn($"the handler of a request failed: {error}");
+                MeshLog.Warn($"the handler of a request failed: {error}");
             }
             await request.Node.RunAsync("answer", new object?[] { request.Id, failure }, reply, CancellationToken.None).ConfigureAwait(false);
         }

@@ -40,11 +40,11 @@ internal static class Worker
     {
         try
         {
-            (handler ?? (it => Errors.Warn(it.Description)))(report);
+            (handler ?? (it => MeshLog.Warn(it.Description)))(report);
         }
         catch (Exception error)
         {
-            Errors.Warn($"the handler of a group's report failed: {error}");
+            MeshLog.Warn($"the handler of a group's report failed: {error}");
         }
     }
 

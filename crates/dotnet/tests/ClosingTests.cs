@@ -12,6 +12,9 @@ internal static class ClosingTests
     /// <summary>The argument with which this program runs <see cref="SendAndExit"/>.</summary>
     internal const string ExitMode = "--send-and-exit";
 
+    /// <summary>The argument with which this program runs <see cref="PublishAndExitAsync"/>.</summary>
+    internal const string PlainExitMode = "--publish-and-exit";
+
     private const string Address = "net.p2p://test/chat";
     private const int Count = 14;
 
@@ -19,18 +22,36 @@ internal static class ClosingTests
     {
         Mesh seed = await scene.JoinAsync("seed");
         using Subscription inbox = await seed.Channel("chat").SubscribeAsync(new SubscribeOptions { Lossless = true });
-        string arguments = $"\"{typeof(ClosingTests).Assembly.Location}\" {ExitMode} {seed.LocalAddress}";
-#if NET
-        using Process sender = Process.Start(Environment.ProcessPath!, arguments);
-#else
-        using Process sender = Process.Start("mono", arguments);
-#endif
+        using Process sender = Child.StartSelf($"{ExitMode} {seed.LocalAddress}");
         for (int number = 0; number < Count; number++)
         {
             Check.That(await inbox.ReadAsync() is MeshMessage message && message.Text.Contains($">{number} "), $"call {number} arrives");
         }
         sender.WaitForExit();
         Check.Equal(sender.ExitCode, 0);
+    }
+
+    public static async Task ProgramThatExitsWithoutDisposingItsMeshLosesNoMessage(Scene scene)
+    {
+        Mesh seed = await scene.JoinAsync("seed");
+        using Subscription inbox = await seed.Channel("chat").SubscribeAsync(new SubscribeOptions { Lossless = true });
+        using Process publisher = Child.StartSelf($"{PlainExitMode} static:{seed.LocalAddress}");
+        for (int number = 0; number < 4; number++)
+        {
+            Check.That(await inbox.ReadAsync() is MeshMessage, $"message {number} arrives");
+        }
+        string log = await publisher.StandardOutput.ReadToEndAsync();
+        publisher.WaitForExit();
+        Check.Equal((log, publisher.ExitCode), ("", 0));
+    }
+
+    public static async Task ProgramThatExitsAloneReportsItsMessagesToItsLog(Scene scene)
+    {
+        using Process publisher = Child.StartSelf($"{PlainExitMode} none");
+        Check.That((await publisher.StandardOutput.ReadToEndAsync()).Contains("may not have reached"), "the handler gets the report");
+        Check.That((await publisher.StandardError.ReadToEndAsync()).Contains("may not have reached"), "stderr gets it too");
+        publisher.WaitForExit();
+        Check.Equal(publisher.ExitCode, 0);
     }
 
     public static async Task CloseWaitsForAMemberThatPauses(Scene scene)
@@ -75,6 +96,24 @@ internal static class ClosingTests
         Check.Equal(errors.Count, 0);
     }
 
+    public static async Task LeaveTellsWhetherTheOutboxHasWhatNoMemberHas(Scene scene)
+    {
+        foreach (string? outbox in new[] { null, scene.Folder })
+        {
+            MeshOptions options = scene.Options("ann");
+            options.Outbox = outbox;
+            Mesh ann;
+            using (var member = new NativeMember())
+            {
+                options.Resolvers[0] = "static:" + await member.AddressAsync();
+                ann = scene.Own(await Mesh.JoinAsync("test", options));
+                await ann.WaitMembersAsync();
+            }
+            await ann.Channel("c").PublishAsync("too late");
+            Check.Equal((await Check.ThrowsAsync<LeaveException>(() => ann.LeaveAsync(TimeSpan.Zero))).IsStored, outbox is not null);
+        }
+    }
+
     internal static void SendAndExit(string seed)
     {
         var options = new MeshOptions { Open = true, Listen = "127.0.0.1:0", Resolvers = { $"static:{seed}" } };
@@ -86,6 +125,19 @@ internal static class ClosingTests
             Put(number);
         }
         AppDomain.CurrentDomain.ProcessExit += (_, _) => Put(Count - 1);
+    }
+
+    internal static async Task PublishAndExitAsync(string resolver)
+    {
+        MeshLog.SetHandler((_, _, message) => Console.WriteLine(message));
+        Mesh mesh = await Mesh.JoinAsync("test", new MeshOptions { Open = true, Listen = "127.0.0.1:0", Resolvers = { resolver } });
+        if (resolver != "none")
+        {
+            await mesh.WaitMembersAsync();
+        }
+        Task PublishAsync() => mesh.Channel("chat").PublishAsync(new byte[500_000]);
+        await Task.WhenAll(PublishAsync(), PublishAsync(), PublishAsync());
+        AppDomain.CurrentDomain.ProcessExit += (_, _) => PublishAsync();
     }
 
     private sealed class NativeMember : IDisposable
@@ -123,6 +175,7 @@ internal static class ClosingTests
         public void Dispose()
         {
             process.Kill();
+            process.WaitForExit();
             process.Dispose();
         }
 

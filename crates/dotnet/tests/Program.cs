@@ -7,9 +7,19 @@ if (args.Length == 2 && args[0] == ClosingTests.ExitMode)
     ClosingTests.SendAndExit(args[1]);
     return 0;
 }
-MethodInfo[] tests = [.. new[] { typeof(MeshTests), typeof(FeatureTests), typeof(ContractTests), typeof(ShapeTests), typeof(ClosingTests) }
+if (args.Length == 2 && args[0] == ClosingTests.PlainExitMode)
+{
+    await ClosingTests.PublishAndExitAsync(args[1]);
+    return 0;
+}
+Type[] classes =
+[
+    typeof(MeshTests), typeof(FeatureTests), typeof(ResolverTests), typeof(LogTests),
+    typeof(ContractTests), typeof(ShapeTests), typeof(NodeTests), typeof(QuotaTests), typeof(ClosingTests),
+];
+MethodInfo[] tests = [.. classes
     .SelectMany(type => type.GetMethods(BindingFlags.Public | BindingFlags.Static))
-    .Where(test => args.Length == 0 || test.Name.Contains(args[0]))];
+    .Where(test => args.Length == 0 || $"{test.DeclaringType!.Name}.{test.Name}".Contains(args[0]))];
 int failed = 0;
 foreach (MethodInfo test in tests)
 {

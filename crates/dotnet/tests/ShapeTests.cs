@@ -126,7 +126,7 @@ internal static class ShapeTests
         Check.Equal(await notes.Calls.NextAsync(), "configured");
         Check.That(((IClientChannel)sender).GetProperty<Mesh>().LocalAddress.StartsWith("127.0.0.1:", StringComparison.Ordinal), "it listens there");
         Task Create(string name) => Task.Run(() => new PeerChannelFactory<IText>(name, options).OpenChannel());
-        await Check.ThrowsAsync<ArgumentException>(() => Create("notes"), "Notes, Typo, Secured, Tests.Notes");
+        await Check.ThrowsAsync<ArgumentException>(() => Create("notes"), "Notes, Typo, Secured, Bulk, Tests.Notes");
         await Check.ThrowsAsync<ArgumentException>(() => Create("Typo"), "no netPeerTcpBinding named local");
         await Check.ThrowsAsync<JoinException>(() => Create("Secured"), "needs a credential");
     }

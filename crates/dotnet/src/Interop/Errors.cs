@@ -2,7 +2,7 @@ using System.Text;
 
 namespace PeerChannel.Interop;
 
-/// <summary>Converts the library's errors, and prints those that no caller receives.</summary>
+/// <summary>Converts the library's errors.</summary>
 internal static class Errors
 {
     public static Exception FromJson(JsonObject error)
@@ -28,14 +28,4 @@ internal static class Errors
 
     /// <summary>Returns the message of a handler's exception, as text that can be encoded.</summary>
     public static string Reason(Exception error) => Encoding.UTF8.GetString(Encoding.UTF8.GetBytes(error.Message));
-
-    /// <summary>Writes a warning to stderr, as the native library does.</summary>
-    public static void Warn(string text)
-    {
-        if (Environment.GetEnvironmentVariable("PEERCHANNEL_LOG") is not ("off" or "error"))
-        {
-            // The text may quote what another member has sent.
-            Console.Error.WriteLine("peerchannel: " + string.Concat(text.Select(it => char.IsControl(it) ? ' ' : it)));
-        }
-    }
 }

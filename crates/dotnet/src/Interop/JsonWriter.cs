@@ -18,6 +18,18 @@ internal sealed class JsonObject : Dictionary<string, object?>
     public byte[] Bytes(string name) => [.. ((List<object?>)this[name]!).Select(item => (byte)(long)item!)];
 
     public IEnumerable<T> Items<T>(string name) => ((List<object?>)this[name]!).Cast<T>();
+
+    /// <summary>Returns a copy in which one member is replaced.</summary>
+    public JsonObject With(string name, object? value)
+    {
+        var copy = new JsonObject();
+        foreach (KeyValuePair<string, object?> member in this)
+        {
+            copy[member.Key] = member.Value;
+        }
+        copy[name] = value;
+        return copy;
+    }
 }
 
 /// <summary>Writes commands. .NET Framework has no suitable JSON library, and the package has no dependencies.</summary>

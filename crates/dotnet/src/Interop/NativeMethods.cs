@@ -13,11 +13,24 @@ internal static class NativeMethods
 
     private const string Library = "peerchannel_c";
 
+    [UnmanagedFunctionPointer(CallingConvention.Cdecl)]
+    public delegate void LogCallback(IntPtr context, int level, IntPtr target, IntPtr message);
+
     [StructLayout(LayoutKind.Sequential)]
     public struct Lengths
     {
         public nuint Json;
         public nuint Payload;
+    }
+
+    /// <summary>Throws a clearer exception than the loading of the library would.</summary>
+    public static void RequirePlatform()
+    {
+        if (!Environment.Is64BitProcess && Environment.OSVersion.Platform == PlatformID.Win32NT)
+        {
+            throw new PlatformNotSupportedException(
+                "Peer Channel needs a 64-bit process on Windows: set the project's PlatformTarget to x64");
+        }
     }
 
     [DllImport(Library, EntryPoint = "pc_open")]
@@ -37,6 +50,9 @@ internal static class NativeMethods
 
     [DllImport(Library, EntryPoint = "pc_close")]
     public static extern long Close(long node);
+
+    [DllImport(Library, EntryPoint = "pc_set_log")]
+    public static extern long SetLog(int level, LogCallback? callback, IntPtr context);
 
     [DllImport(Library, EntryPoint = "pc_status_text")]
     public static extern IntPtr StatusText(long status);

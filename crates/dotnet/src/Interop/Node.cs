@@ -19,11 +19,14 @@ internal sealed class Node : IDisposable
     public Node()
     {
         new Thread(CompleteCalls) { IsBackground = true, Name = "Peer Channel replies" }.Start();
-#if !NET
-        // The node would outlive the application when IIS restarts it, and keep its port and its store.
-        AppDomain.CurrentDomain.DomainUnload += OnDomainUnload;
-#endif
+        ExitFlush = new ExitFlush(this);
+        Shutdown.Add(this);
     }
+
+    public ExitFlush ExitFlush { get; }
+
+    /// <summary>Whether the node has custom resolvers, which closing would stop before they have unregistered it.</summary>
+    public bool LeavesBeforeClosing { get; set; }
 
     /// <summary>Starts a call, which the caller disposes.</summary>
     public Call Start(byte[] command, byte[] payload) =>
@@ -89,15 +92,14 @@ internal sealed class Node : IDisposable
 
     public void Dispose()
     {
-#if !NET
-        AppDomain.CurrentDomain.DomainUnload -= OnDomainUnload;
-#endif
+        Shutdown.Remove(this);
+        if (LeavesBeforeClosing)
+        {
+            LeavesBeforeClosing = false;
+            Leave();
+        }
         _ = NativeMethods.Close(handle);
     }
-
-#if !NET
-    private void OnDomainUnload(object sender, EventArgs arguments) => Dispose();
-#endif
 
     /// <summary>Returns the reply of a call if it has finished.</summary>
     public Reply? TryRead(Call call, byte[] buffer)
@@ -114,6 +116,22 @@ internal sealed class Node : IDisposable
             default:
                 Check(status);
                 return new Reply(buffer, (int)lengths.Json + 1, (int)lengths.Payload);
+        }
+    }
+
+    private void Leave()
+    {
+        try
+        {
+            RunAsync("leave", TimeSpan.Zero, null, CancellationToken.None).GetAwaiter().GetResult();
+        }
+        catch (LeaveException error) when (!error.IsStored)
+        {
+            MeshLog.Warn(error.Message);
+        }
+        catch (MeshException)
+        {
+            // It is not in a mesh, or its store has the messages.
         }
     }
 
@@ -140,15 +158,11 @@ internal sealed class Node : IDisposable
 
     private static long Open()
     {
-        if (!Environment.Is64BitProcess && Environment.OSVersion.Platform == PlatformID.Win32NT)
-        {
-            throw new PlatformNotSupportedException(
-                "Peer Channel needs a 64-bit process on Windows: set the project's PlatformTarget to x64");
-        }
+        NativeMethods.RequirePlatform();
         return Check(NativeMethods.Open());
     }
 
-    private static long Check(long status) => status switch
+    public static long Check(long status) => status switch
     {
         >= 0 => status,
         NativeMethods.StaleHandle => throw new MeshClosedException("the mesh or this part of it is closed"),

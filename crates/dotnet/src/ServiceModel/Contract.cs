@@ -17,11 +17,14 @@ internal sealed class Contract
 
     /// <summary>The contracts and callback contracts. The known types of each apply to all operations.</summary>
     private readonly Type[] interfaces;
+    private readonly Quotas quotas;
 
     /// <param name="channel">The contract, or an interface that extends it with <c>IClientChannel</c>.</param>
     /// <param name="instance">The receiver, if there is one.</param>
-    public Contract(Type channel, object? instance)
+    /// <param name="quotas">The limits of its arguments.</param>
+    public Contract(Type channel, object? instance, Quotas quotas)
     {
+        this.quotas = quotas;
         contracts = [.. WithBases(channel).Where(type => Attributes.Find(type, "ServiceContract") is not null)];
         if (!channel.IsInterface || contracts.Length == 0)
         {
@@ -102,7 +105,7 @@ internal sealed class Contract
                 // The callback contract may be a service contract that senders use directly.
                 if (type == callback && Attributes.Find(type, "ServiceContract") is not null)
                 {
-                    var direct = new Operation(operation.Method, NameOf(type), interfaces);
+                    var direct = new Operation(operation.Method, NameOf(type), interfaces, quotas);
                     Add(receivedByAction, direct.Action, direct);
                 }
             }
@@ -129,7 +132,7 @@ internal sealed class Contract
     {
         List<Operation> operations = [.. type.GetMethods()
             .Where(method => Attributes.Find(method, "OperationContract") is not null)
-            .Select(method => new Operation(method, contract, interfaces))];
+            .Select(method => new Operation(method, contract, interfaces, quotas))];
         if (operations.GroupBy(it => (it.Name, it.Method.ReturnType)).FirstOrDefault(same => same.Count() > 1) is { } overloads)
         {
             throw new ArgumentException($"{type} has two operations named {overloads.Key.Name.Name}: give one another Name");

@@ -1,5 +1,4 @@
 using System.Reflection;
-using PeerChannel.Interop;
 
 namespace PeerChannel.ServiceModel;
 
@@ -14,7 +13,7 @@ internal sealed class ContractChannel
 
     private readonly object gate = new();
     private readonly Binding binding;
-    private readonly OnlineStatus status;
+    private readonly PeerNode node;
     private readonly Dictionary<string, Delegate?> handlers = [];
     private readonly List<Subscription> subscriptions = [];
     private volatile State state = State.Created;
@@ -24,7 +23,7 @@ internal sealed class ContractChannel
     public ContractChannel(Binding binding, Type type)
     {
         this.binding = binding;
-        status = new OnlineStatus(binding.Report);
+        node = new PeerNode(binding.Report);
         Instance = Proxy.Create(type, binding.Contract.ClientChannel, Invoke);
     }
 
@@ -43,8 +42,6 @@ internal sealed class ContractChannel
     public object Instance { get; }
 
     public bool IsClosed => state == State.Closed;
-
-    private string LossText => $"the last calls in {binding.Route.Channels[0]} may not have reached another member, because none was connected or answered";
 
     /// <summary>Joins the mesh, or waits until another thread has. Events are raised outside the lock.</summary>
     public void Open(TimeSpan timeout, SynchronizationContext? context)
@@ -92,33 +89,21 @@ internal sealed class ContractChannel
         Raise("Closing");
         // First, because the calls may be waiting for an instance that has stopped reading.
         CloseSubscriptions();
-        bool isFlushed = FlushAsync(timeout).GetAwaiter().GetResult();
-        ExitFlush.Remove(this);
-        status.Stop();
+        bool isFlushed = sender is not { HasSent: true } || shared!.FlushAsync(ForTimer(timeout)).GetAwaiter().GetResult();
+        node.Stop();
         shared?.Mesh.Left -= Fault;
         bool isConfirmed = shared?.Release() ?? true;
         state = State.Closed;
-        if (status.HasUnsentCalls || !isFlushed || !isConfirmed)
+        if (!isFlushed || !isConfirmed)
         {
-            binding.Report(new MeshException(LossText, "nobody"));
+            binding.Report(new MeshException(
+                $"the last calls in {binding.Route.Channels[0]} may not have reached another member, because none was connected or answered", "nobody"));
         }
         Raise("Closed");
     }
 
-    /// <summary>Reports to stderr, because the program's handlers may need a thread that has ended.</summary>
-    public async Task FlushAtExitAsync()
-    {
-        if (!await FlushAsync(DefaultTimeout).ConfigureAwait(false) || status.HasUnsentCalls)
-        {
-            Errors.Warn(LossText);
-        }
-    }
-
-    /// <summary>Without a timeout, it is left to the node to report what no member has confirmed when it leaves.</summary>
-    private Task<bool> FlushAsync(TimeSpan timeout) =>
-        sender is null || (timeout <= TimeSpan.Zero && timeout != Timeout.InfiniteTimeSpan) || shared!.Mesh.HasLeft ? Task.FromResult(true) : sender.FlushAsync(ForTimer(timeout));
-
-    private static TimeSpan ForTimer(TimeSpan timeout) => timeout.TotalDays >= 24 ? Timeout.InfiniteTimeSpan : timeout;
+    private static TimeSpan ForTimer(TimeSpan timeout) =>
+        timeout == Timeout.InfiniteTimeSpan || timeout.TotalDays >= 24 ? Timeout.InfiniteTimeSpan : TimeSpan.FromTicks(Math.Max(0, timeout.Ticks));
 
     private void CloseSubscriptions()
     {
@@ -147,13 +132,12 @@ internal sealed class ContractChannel
             throw;
         }
         shared = joined;
-        sender = new CallSender(joined);
+        sender = new CallSender(binding, joined);
         state = State.Opened;
-        ExitFlush.Add(this);
-        status.Follow(joined.Mesh, context);
+        node.Follow(joined, context);
         foreach (Subscription subscription in subscriptions)
         {
-            _ = Task.Run(() => binding.Receiver!.RunAsync(subscription, context), CancellationToken.None);
+            _ = Task.Run(() => binding.Receiver!.RunAsync(subscription, joined, context), CancellationToken.None);
         }
         joined.Mesh.Left += Fault;
     }
@@ -162,7 +146,7 @@ internal sealed class ContractChannel
     {
         if (TryChange(State.Opened, State.Faulted))
         {
-            status.Stop();
+            node.Stop();
             binding.Report(new MeshClosedException("the node has left the mesh, so the channel is faulted"));
             Raise("Faulted");
         }
@@ -190,13 +174,7 @@ internal sealed class ContractChannel
         Open(DefaultTimeout, SynchronizationContext.Current);
         // As in WCF, a program that opens a channel, calls and closes reaches the members that are there.
         shared!.FirstSearch.Wait();
-        IReadOnlyList<string> channels = binding.Route.TargetsOf(operation);
-        Task sent = sender!.SendAsync(channels, operation.Serialize(arguments, channels));
-        status.NoteCall();
-        if (ExitFlush.HasBegun)
-        {
-            FlushAtExitAsync().GetAwaiter().GetResult();
-        }
+        Task sent = sender!.SendAsync(operation, arguments);
         if (method.ReturnType == typeof(Task))
         {
             return sent;
@@ -234,7 +212,7 @@ internal sealed class ContractChannel
             case "get_State":
                 return Enum.ToObject(method.ReturnType, (int)state);
             case "GetProperty":
-                return new object?[] { status, shared?.Mesh }.FirstOrDefault(method.ReturnType.IsInstanceOfType);
+                return FindProperty(method.ReturnType);
         }
         string[] words = method.Name.Split('_');
         if (method.IsSpecialName && words[0] is "add" or "remove")
@@ -249,6 +227,15 @@ internal sealed class ContractChannel
             return null;
         }
         throw new NotSupportedException($"{method.DeclaringType}.{method.Name} is not an operation, and a channel of Peer Channel lacks it");
+    }
+
+    private object? FindProperty(Type type)
+    {
+        if (type.FullName == "System.ServiceModel.PeerNode")
+        {
+            binding.Report(new NotSupportedException("only WCF can create its PeerNode: add `using PeerNode = PeerChannel.ServiceModel.PeerNode;`"));
+        }
+        return new object?[] { node, shared?.Mesh }.FirstOrDefault(type.IsInstanceOfType);
     }
 
     private void RequireOpen()
@@ -275,18 +262,4 @@ internal sealed class ContractChannel
             binding.Report(error);
         }
     }
-}
-
-/// <summary>What the channels of one factory share.</summary>
-internal sealed class Binding(Contract contract, JsonObject joinOptions, Route route, Receiver? receiver, Action<Exception> report)
-{
-    public Contract Contract => contract;
-
-    public JsonObject JoinOptions => joinOptions;
-
-    public Route Route => route;
-
-    public Receiver? Receiver => receiver;
-
-    public Action<Exception> Report => report;
 }

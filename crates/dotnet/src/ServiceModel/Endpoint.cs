@@ -11,7 +11,23 @@ internal sealed class Endpoint
     private const string Scheme = "net.p2p://";
     private const string BindingName = "netPeerTcpBinding";
 
+    private const string SizeSetting = "max_message";
+
+    /// <summary>The default of <see cref="SizeSetting"/>.</summary>
+    private const int DefaultMessageBytes = 1 << 20;
+
+    /// <summary>WCF's default for <c>maxReceivedMessageSize</c>.</summary>
+    private const int WcfMessageBytes = 64 << 10;
+
+    /// <summary>How much larger a call may be as text than in WCF's binary XML (a guess). A byte array grows by a third.</summary>
+    private const int TextGrowth = 4;
+
+    /// <summary>WCF's defaults for the attributes of <c>readerQuotas</c> that limit calls here.</summary>
+    private static readonly (string Name, int Default)[] ReaderQuotas = [("maxDepth", 32), ("maxBytesPerRead", 4096), ("maxNameTableCharCount", 16_384)];
+
     private string? listen;
+    private long messageBytes = WcfMessageBytes;
+    private bool hasRaisedReaderQuotas;
     private bool isOpen;
 
     private Endpoint(string address)
@@ -21,9 +37,12 @@ internal sealed class Endpoint
             throw new ArgumentException($"\"{address}\" is not of the form {Scheme}MESH/CHANNEL", nameof(address));
         }
         string[] parts = address.Substring(Scheme.Length).TrimEnd('/').Split(['/'], 2);
+        Uri = Uri.TryCreate(address, UriKind.Absolute, out Uri? uri) ? uri : null;
         Mesh = parts[0].ToLowerInvariant();
         Path = parts.Length == 2 ? parts[1] : null;
     }
+
+    public Uri? Uri { get; }
 
     public string Mesh { get; }
 
@@ -62,18 +81,31 @@ internal sealed class Endpoint
     }
 
     /// <summary>Returns the options of the join. Those of the program take precedence over the binding's.</summary>
-    public JsonObject Join(MeshOptions options)
+    public JoinOptions Join(MeshOptions options)
     {
-        JsonObject join = options.ToJson(Mesh);
-        var native = (JsonObject)join["native"]!;
-        native["listen"] ??= listen;
+        JoinOptions join = options.For(Mesh);
+        join.Native["listen"] ??= listen;
         bool hasCredential = options.Password is not null || options.Ticket is not null || options.MemberFile is not null || options.Certificate is not null;
-        join["open"] = options.Open || (isOpen && !hasCredential);
+        join.Json["open"] = options.Open || (isOpen && !hasCredential);
         // Channels with and without echo share a node, so their receivers decide.
-        join["echo"] = true;
-        native["standalone"] = true;
+        join.Json["echo"] = true;
+        join.Native["standalone"] = true;
+        long size = Math.Min(messageBytes, Quotas.MessageBytesMax / TextGrowth) * TextGrowth;
+        if (size > DefaultMessageBytes && !options.Settings.ContainsKey(SizeSetting))
+        {
+            join.Settings[SizeSetting] = size;
+        }
+#if !NET
+        if (options.CustomResolvers.Any(it => it is PeerResolverAdapter { CanShareReferrals: false }) && !options.Settings.ContainsKey("referrals"))
+        {
+            join.Settings["referrals"] = "false";
+        }
+#endif
         return join;
     }
+
+    public Quotas QuotasWith(MeshOptions options) =>
+        hasRaisedReaderQuotas || messageBytes > WcfMessageBytes || options.Settings.ContainsKey(SizeSetting) ? Quotas.Raised : Quotas.Default;
 
     private static Endpoint Read(XmlElement? model, string name)
     {
@@ -101,6 +133,9 @@ internal sealed class Endpoint
         }
         endpoint.listen = ListenAddressOf(binding);
         endpoint.isOpen = Children(binding, "security").Any(it => Text(it, "mode") == "None");
+        endpoint.messageBytes = Number(binding, "maxReceivedMessageSize") ?? WcfMessageBytes;
+        XmlElement? quotas = Children(binding, "readerQuotas").FirstOrDefault();
+        endpoint.hasRaisedReaderQuotas = ReaderQuotas.Any(quota => Number(quotas, quota.Name) > quota.Default);
         return endpoint;
     }
 
@@ -134,6 +169,13 @@ internal sealed class Endpoint
             ? new IPEndPoint(address, port).ToString()
             : throw new InvalidDataException($"the listenIPAddress \"{host}\" is not an IP address");
     }
+
+    private static long? Number(XmlElement? element, string attribute) => Text(element, attribute) switch
+    {
+        null => null,
+        string text when long.TryParse(text, NumberStyles.None, CultureInfo.InvariantCulture, out long number) => number,
+        string text => throw new InvalidDataException($"the {attribute} \"{text}\" is not a number"),
+    };
 
     /// <summary>Ignores namespaces, because old versions of Visual Studio give the file one.</summary>
     private static IEnumerable<XmlElement> Children(XmlElement? parent, string name) =>

@@ -14,16 +14,10 @@ internal sealed class MessagePart
 {
     private const string NameAttribute = "part";
 
-    /// <summary>WCF's default.</summary>
-    private const int ObjectsMax = 65_536;
-
-    /// <summary>The largest message that any mesh accepts.</summary>
-    private const int StreamBytesMax = 64 << 20;
-
     private readonly string elementName;
     private readonly DataContractSerializer serializer;
 
-    private MessagePart(string elementName, string? name, Type type, string xmlNamespace, Type[] knownTypes)
+    private MessagePart(string elementName, string? name, Type type, string xmlNamespace, Type[] knownTypes, Quotas quotas)
     {
         this.elementName = elementName;
         Name = name ?? elementName;
@@ -33,7 +27,7 @@ internal sealed class MessagePart
             RootName = new XmlDictionary().Add(elementName),
             RootNamespace = new XmlDictionary().Add(xmlNamespace),
             KnownTypes = knownTypes,
-            MaxItemsInObjectGraph = ObjectsMax,
+            MaxItemsInObjectGraph = quotas.ObjectsMax,
         });
     }
 
@@ -45,17 +39,17 @@ internal sealed class MessagePart
     /// <summary>The field or property, unless the part is an argument.</summary>
     public MemberInfo? Member { get; private set; }
 
-    public static MessagePart Of(ParameterInfo parameter, string xmlNamespace, Type[] knownTypes)
+    public static MessagePart Of(ParameterInfo parameter, string xmlNamespace, Type[] knownTypes, Quotas quotas)
     {
         string? name = Attributes.NameIn(parameter.GetCustomAttributesData(), "MessageParameter");
-        return new MessagePart(parameter.Name!, name, parameter.ParameterType, xmlNamespace, knownTypes);
+        return new MessagePart(parameter.Name!, name, parameter.ParameterType, xmlNamespace, knownTypes, quotas);
     }
 
-    public static MessagePart Of(MemberInfo member, string xmlNamespace, Type[] knownTypes)
+    public static MessagePart Of(MemberInfo member, string xmlNamespace, Type[] knownTypes, Quotas quotas)
     {
         string? name = Attributes.NameIn(member.GetCustomAttributesData(), "MessageBodyMember", "MessageHeader", "MessageHeaderArray");
         Type type = (member as FieldInfo)?.FieldType ?? ((PropertyInfo)member).PropertyType;
-        return new MessagePart(member.Name, name, type, xmlNamespace, knownTypes) { Member = member };
+        return new MessagePart(member.Name, name, type, xmlNamespace, knownTypes, quotas) { Member = member };
     }
 
     /// <summary>Returns the index of the part whose element the reader is at, or -1.</summary>
@@ -121,9 +115,9 @@ internal sealed class MessagePart
         while ((count = stream.Read(buffer, 0, buffer.Length)) > 0)
         {
             bytes.Write(buffer, 0, count);
-            if (bytes.Length > StreamBytesMax)
+            if (bytes.Length > Quotas.MessageBytesMax)
             {
-                throw new PublishException($"the stream {Name} has more than {StreamBytesMax} bytes, but a call is one message", "too_large");
+                throw new PublishException($"the stream {Name} has more than {Quotas.MessageBytesMax} bytes, but a call is one message", "too_large");
             }
         }
         return bytes.ToArray();

@@ -10,9 +10,6 @@ namespace PeerChannel.ServiceModel;
 /// </summary>
 internal sealed class Operation
 {
-    /// <summary>WCF's default depth for a message's whole envelope.</summary>
-    private const int DepthMax = 32;
-
     private readonly Type? messageType;
     private readonly MessagePart[] parts;
 
@@ -22,7 +19,8 @@ internal sealed class Operation
     /// <param name="method">A method with <c>[OperationContract]</c>.</param>
     /// <param name="contract">The name of its service contract.</param>
     /// <param name="contracts">The interfaces whose known types apply.</param>
-    public Operation(MethodInfo method, XmlQualifiedName contract, IEnumerable<Type> contracts)
+    /// <param name="quotas">The limits of its arguments.</param>
+    public Operation(MethodInfo method, XmlQualifiedName contract, IEnumerable<Type> contracts, Quotas quotas)
     {
         Method = method;
         Attribute attribute = Attributes.Find(method, "OperationContract")!;
@@ -40,12 +38,12 @@ internal sealed class Operation
         if (parameters.Length == 1 && Attributes.Has(parameters[0].ParameterType, "MessageContract"))
         {
             messageType = parameters[0].ParameterType;
-            parts = [.. MessageMembers(messageType).Select(member => MessagePart.Of(member, contract.Namespace, knownTypes))];
+            parts = [.. MessageMembers(messageType).Select(member => MessagePart.Of(member, contract.Namespace, knownTypes, quotas))];
             hopCount = Array.FindIndex(parts, part => Attributes.Has(part.Member!, "PeerHopCount"));
         }
         else
         {
-            parts = [.. parameters.Select(parameter => MessagePart.Of(parameter, contract.Namespace, knownTypes))];
+            parts = [.. parameters.Select(parameter => MessagePart.Of(parameter, contract.Namespace, knownTypes, quotas))];
         }
     }
 
@@ -75,15 +73,6 @@ internal sealed class Operation
             writer.WriteEndElement();
         }
         return (xml.ToArray(), hopCount < 0 ? null : Convert.ToInt64(values[hopCount], CultureInfo.InvariantCulture));
-    }
-
-    /// <summary>Returns a reader that is at the element of a call. The size of a message limits its strings and arrays.</summary>
-    public static XmlDictionaryReader OpenReader(byte[] xml)
-    {
-        var quotas = new XmlDictionaryReaderQuotas { MaxDepth = DepthMax, MaxArrayLength = int.MaxValue, MaxStringContentLength = int.MaxValue };
-        XmlDictionaryReader reader = XmlDictionaryReader.CreateTextReader(xml, quotas);
-        reader.MoveToContent();
-        return reader;
     }
 
     /// <summary>Returns the arguments of a call. As in WCF, missing ones get their default, and unknown ones are ignored.</summary>

@@ -3,23 +3,26 @@ namespace PeerChannel.ServiceModel;
 /// <summary>Tells an instance who has made the call that it is handling.</summary>
 public static class PeerCall
 {
-    private static readonly AsyncLocal<MeshMessage?> Message = new();
+    private static readonly AsyncLocal<(MeshMessage? Message, bool IsNameVerified)> Call = new();
 
     /// <summary>The call's message, or null outside an operation. Its <see cref="MeshMessage.Sender"/> is verified.</summary>
-    public static MeshMessage? Current => Message.Value;
+    public static MeshMessage? Current => Call.Value.Message;
+
+    /// <summary>The caller's name if it comes from a certificate or a member file, and otherwise null.</summary>
+    public static string? VerifiedName => Call.Value is ({ SenderName: { Length: > 0 } name }, true) ? name : null;
 
     /// <summary>Runs the start of an operation. What it awaits keeps the message.</summary>
-    internal static Task? Run(MeshMessage message, Func<Task?> operation)
+    internal static Task? Run(MeshMessage message, bool isNameVerified, Func<Task?> operation)
     {
-        MeshMessage? outer = Message.Value;
-        Message.Value = message;
+        (MeshMessage?, bool) outer = Call.Value;
+        Call.Value = (message, isNameVerified);
         try
         {
             return operation();
         }
         finally
         {
-            Message.Value = outer;
+            Call.Value = outer;
         }
     }
 }

@@ -1,5 +1,4 @@
 using System.Diagnostics;
-using PeerChannel.Interop;
 
 namespace PeerChannel.ServiceModel;
 
@@ -26,18 +25,12 @@ public sealed class PeerChannelFactory<TChannel> : IDisposable
     public PeerChannelFactory(object instance, string address, MeshOptions options)
         : this(address, options, instance ?? throw new ArgumentNullException(nameof(instance))) { }
 
-    private PeerChannelFactory(string address, MeshOptions options, object? instance)
-    {
-        var endpoint = Endpoint.Of(address);
-        var contract = new Contract(typeof(TChannel), instance);
-        var route = new Route(contract, endpoint, options);
-        Receiver? receiver = instance is null ? null : new Receiver(contract, route, instance, Report) { TakesOwnCalls = options.ChosenEcho ?? true };
-        binding = new Binding(contract, endpoint.Join(options), route, receiver, Report);
-    }
+    private PeerChannelFactory(string address, MeshOptions options, object? instance) =>
+        binding = new Binding(typeof(TChannel), instance, Endpoint.Of(address), options, Report);
 
     /// <summary>
     /// Raised for lost messages (<see cref="MessagesLostException"/>), invalid ones (<see cref="InvalidDataException"/>),
-    /// and exceptions of the instance. The channel continues. Without a handler, they are written to stderr.
+    /// and exceptions of the instance. The channel continues. Without a handler, they are logged.
     /// </summary>
     public event ErrorEventHandler? Error;
 
@@ -101,12 +94,12 @@ public sealed class PeerChannelFactory<TChannel> : IDisposable
             }
             else
             {
-                Errors.Warn(error is MeshException or InvalidDataException ? error.Message : error.ToString());
+                MeshLog.Warn(error is MeshException or InvalidDataException or NotSupportedException { StackTrace: null } ? error.Message : error.ToString());
             }
         }
         catch (Exception second)
         {
-            Errors.Warn($"a handler of PeerChannelFactory.Error failed: {second}");
+            MeshLog.Warn($"a handler of PeerChannelFactory.Error failed: {second}");
         }
     }
 }

@@ -4,17 +4,15 @@ using System.Xml;
 namespace PeerChannel.ServiceModel;
 
 /// <summary>Calls an instance for each message of a subscription, one at a time.</summary>
-internal sealed class Receiver(Contract contract, Route route, object instance, Action<Exception> report)
+internal sealed class Receiver(Binding binding, object instance)
 {
     /// <summary>The end of the latest call, for which the next waits, even if it is from another channel.</summary>
     private Task previous = Task.CompletedTask;
 
-    /// <summary>Whether the instance gets the calls that its own node has made.</summary>
-    public bool TakesOwnCalls { get; set; }
-
     /// <param name="subscription">Disposing it ends this task.</param>
+    /// <param name="shared">Its node.</param>
     /// <param name="context">The context that opened the channel, such as that of a UI thread.</param>
-    public async Task RunAsync(Subscription subscription, SynchronizationContext? context)
+    public async Task RunAsync(Subscription subscription, SharedMesh shared, SynchronizationContext? context)
     {
         Type type = instance.GetType();
         Attribute? behavior = Attributes.Find(type, "CallbackBehavior") ?? Attributes.Find(type, "ServiceBehavior");
@@ -26,37 +24,46 @@ internal sealed class Receiver(Contract contract, Route route, object instance, 
         {
             if (item is not MeshMessage message)
             {
-                report(new MessagesLostException((Report)item));
+                binding.Report(new MessagesLostException((Report)item));
                 continue;
             }
             try
             {
-                if ((TakesOwnCalls || !message.IsOwn) && Decode(message) is { } invoke)
+                if (Decode(message) is not (Operation operation, object?[] arguments))
                 {
-                    await InvokeInTurnAsync(context, () => PeerCall.Run(message, invoke)).ConfigureAwait(false);
+                    continue;
+                }
+                // The filter has decided about this node's own calls when they were made.
+                if (message.IsOwn || shared.Filter?.Admits(binding, operation, message.Payload) is not false)
+                {
+                    Task? Invoke() => operation.Method.Invoke(instance, arguments) as Task;
+                    await InvokeInTurnAsync(context, () => PeerCall.Run(message, binding.HasVerifiedNames, Invoke)).ConfigureAwait(false);
                 }
             }
             catch (Exception error)
             {
-                report(error is TargetInvocationException { InnerException: { } thrown } ? thrown : error);
+                binding.Report(error is TargetInvocationException { InnerException: { } thrown } ? thrown : error);
             }
         }
     }
 
-    /// <summary>Returns a function that calls the instance, or null if another channel has the same call.</summary>
-    private Func<Task?>? Decode(MeshMessage message)
+    /// <summary>Returns null for an own call that the instance must not get, or if another channel has the same call.</summary>
+    private (Operation, object?[])? Decode(MeshMessage message)
     {
+        if (message.IsOwn && !binding.TakesOwnCalls)
+        {
+            return null;
+        }
         try
         {
-            using XmlDictionaryReader reader = Operation.OpenReader(message.Payload);
+            using XmlDictionaryReader reader = binding.Quotas.OpenReader(message.Payload);
             var header = CallHeader.Read(reader);
-            if (route.IsCopy(header, message.Channel))
+            if ((message.IsOwn && !header.IsEchoed) || binding.Route.IsCopy(header, message.Channel))
             {
                 return null;
             }
-            Operation operation = contract.FindReceived(header);
-            object?[] arguments = operation.Deserialize(reader, header, message.HopsLeft);
-            return () => operation.Method.Invoke(instance, arguments) as Task;
+            Operation operation = binding.Contract.FindReceived(header);
+            return (operation, operation.Deserialize(reader, header, message.HopsLeft));
         }
         catch (Exception error)
         {

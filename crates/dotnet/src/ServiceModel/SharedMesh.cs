@@ -5,35 +5,35 @@ using PeerChannel.Interop;
 namespace PeerChannel.ServiceModel;
 
 /// <summary>A node that all channels with the same mesh and options share, as in WCF. The last one leaves the mesh.</summary>
-#pragma warning disable CA1001 // A token source without a timer holds no resource.
 internal sealed class SharedMesh
-#pragma warning restore CA1001
 {
     /// <summary>How long a new node waits for the mesh before it continues alone (a guess).</summary>
     private static readonly TimeSpan MembersTimeout = TimeSpan.FromSeconds(5);
 
-    /// <summary>The same as for <see cref="Mesh.Dispose"/>.</summary>
-    private static readonly TimeSpan LeaveTimeout = TimeSpan.FromSeconds(2);
-
-    private static readonly ConcurrentDictionary<string, Slot> Slots = new();
+    private static readonly ConcurrentDictionary<JoinOptions, Slot> Slots = new();
 
     private readonly Slot slot;
     private readonly Stopwatch age = Stopwatch.StartNew();
-    private volatile CancellationTokenSource neighborLost = new();
+    private readonly object gate = new();
     private int users;
+
+    /// <summary>Whether no neighbor was there for a call or has acknowledged it, and the node has had none since.</summary>
+    private volatile bool hasUnsentCalls;
 
     private SharedMesh(Slot slot, Mesh mesh)
     {
         this.slot = slot;
         Mesh = mesh;
         mesh.Changed += (_, change) => NoteChange(change);
+        mesh.ExitFlush.Limit = ContractChannel.DefaultTimeout;
+        mesh.ExitFlush.IsLossKnown = () => hasUnsentCalls;
         FirstSearch = SearchAsync(mesh);
     }
 
     public Mesh Mesh { get; }
 
-    /// <summary>A token that is canceled when the node next loses a neighbor.</summary>
-    public CancellationToken NeighborLost => neighborLost.Token;
+    /// <summary>The propagation filter of all its channels.</summary>
+    public CallFilter? Filter { get; set; }
 
     /// <summary>The time since the node has joined.</summary>
     public TimeSpan Age => age.Elapsed;
@@ -42,9 +42,9 @@ internal sealed class SharedMesh
     public Task FirstSearch { get; }
 
     /// <summary>Returns the node for the options of a join. The caller releases it once.</summary>
-    public static SharedMesh Acquire(JsonObject options, CancellationToken cancellationToken)
+    public static SharedMesh Acquire(JoinOptions options, CancellationToken cancellationToken)
     {
-        Slot slot = Slots.GetOrAdd(Convert.ToBase64String(JsonWriter.Command("join", options)), _ => new Slot());
+        Slot slot = Slots.GetOrAdd(options, _ => new Slot());
         lock (slot)
         {
             if (slot.Current is not { users: > 0, Mesh.HasLeft: false } shared)
@@ -66,11 +66,54 @@ internal sealed class SharedMesh
         }
     }
 
+    /// <summary>Notes a call for other nodes. The library does not count one that it had nobody to send to.</summary>
+    public void NoteCall()
+    {
+        lock (gate)
+        {
+            hasUnsentCalls |= !Mesh.IsOnline;
+        }
+    }
+
+    /// <summary>Waits until another member has the node's calls. Returns false if that is in doubt.</summary>
+    /// <param name="timeout">If it is zero, it is left to the node to report what no member has confirmed when it leaves.</param>
+    public async Task<bool> FlushAsync(TimeSpan timeout)
+    {
+        try
+        {
+            if (timeout != TimeSpan.Zero && !Mesh.HasLeft)
+            {
+                using var deadline = new CancellationTokenSource();
+                Task flushed = Mesh.FlushAsync(deadline.Token);
+                deadline.CancelAfter(timeout);
+                await flushed.ConfigureAwait(false);
+            }
+            return !hasUnsentCalls;
+        }
+        catch (Exception error) when (error is MeshException or OperationCanceledException)
+        {
+            return false;
+        }
+    }
+
     private void NoteChange(MeshEventArgs change)
     {
-        if (change.Type is "neighbor_down" or "lagged")
+        lock (gate)
         {
-            Interlocked.Exchange(ref neighborLost, new CancellationTokenSource()).Cancel();
+            hasUnsentCalls &= !Mesh.IsOnline;
+        }
+        if (change.Type == "offline")
+        {
+            _ = NoteLossAsync();
+        }
+    }
+
+    /// <summary>The library forgets an unacknowledged call after a minute, and the channel may close later than that.</summary>
+    private async Task NoteLossAsync()
+    {
+        if (!await FlushAsync(Timeout.InfiniteTimeSpan).ConfigureAwait(false) && !Mesh.HasLeft)
+        {
+            NoteCall();
         }
     }
 
@@ -78,17 +121,12 @@ internal sealed class SharedMesh
     {
         try
         {
-            // Without a neighbor there is nobody to wait for, and the channels know of their unsent calls.
-            if (Mesh.IsOnline)
-            {
-                Mesh.LeaveAsync(LeaveTimeout).GetAwaiter().GetResult();
-            }
+            Mesh.LeaveAsync(TimeSpan.Zero).GetAwaiter().GetResult();
             return true;
         }
-        catch (LeaveException error)
+        catch (LeaveException)
         {
-            // It is also thrown if nobody has taken over the messages of other members.
-            return error.Uncommitted == 0;
+            return false;
         }
         catch (MeshClosedException)
         {
