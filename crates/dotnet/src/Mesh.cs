@@ -41,6 +41,8 @@ public sealed class Mesh : IDisposable
 
     internal bool HasLeft { get; private set; }
 
+    internal ExitFlush ExitFlush => node.ExitFlush;
+
     /// <summary>Raised when the node has left the mesh, for whatever reason.</summary>
     internal event Action? Left;
 
@@ -50,14 +52,17 @@ public sealed class Mesh : IDisposable
     /// <param name="cancellationToken">Cancels the join.</param>
     /// <exception cref="JoinException">The node could not start.</exception>
     public static Task<Mesh> JoinAsync(string mesh, MeshOptions options, CancellationToken cancellationToken = default) =>
-        JoinAsync(options.ToJson(mesh), cancellationToken);
+        JoinAsync(options.For(mesh), cancellationToken);
 
-    internal static async Task<Mesh> JoinAsync(JsonObject options, CancellationToken cancellationToken)
+    internal static async Task<Mesh> JoinAsync(JoinOptions options, CancellationToken cancellationToken)
     {
         var node = new Node();
         try
         {
-            Reply joined = await node.RunAsync("join", options, null, cancellationToken).ConfigureAwait(false);
+            long[] resolvers = await Task.WhenAll(options.Resolvers.Select(it => ResolverQueries.StartAsync(node, it, cancellationToken))).ConfigureAwait(false);
+            Reply joined = await node.RunAsync("join", options.With(resolvers), null, cancellationToken).ConfigureAwait(false);
+            node.LeavesBeforeClosing = resolvers.Length > 0;
+            node.ExitFlush.HasOutbox = (options.Native["store"] ?? options.Native["outbox"]) is not null;
             return new Mesh(node, (JsonObject)joined.Value!);
         }
         catch
@@ -92,6 +97,45 @@ public sealed class Mesh : IDisposable
     public Task<IReadOnlyList<Member>> WaitMembersAsync(CancellationToken cancellationToken = default) =>
         ListAsync("waitMembers", cancellationToken);
 
+    /// <summary>Waits for the other live member that has a name or a node id.</summary>
+    /// <param name="name">The member's name, its node id, or the short form of that.</param>
+    /// <param name="timeout">How long to wait for it to appear. The default is 5 s.</param>
+    /// <param name="cancellationToken">Cancels the wait.</param>
+    /// <exception cref="MemberException">No such member appeared, or there are several.</exception>
+    public async Task<Member> FindMemberAsync(string name, TimeSpan? timeout = null, CancellationToken cancellationToken = default)
+    {
+        var lookup = new JsonObject { ["member"] = name ?? throw new ArgumentNullException(nameof(name)), ["timeout"] = timeout };
+        Reply reply = await node.RunAsync("findMember", lookup, null, cancellationToken).ConfigureAwait(false);
+        return new Member((JsonObject)reply.Value!);
+    }
+
+    /// <summary>Sends a message to one member, and waits until that member has it.</summary>
+    /// <param name="to">A name or an id, as for <see cref="FindMemberAsync"/>.</param>
+    /// <param name="payload">The message.</param>
+    /// <param name="cancellationToken">Cancels the wait. The message may still arrive.</param>
+    /// <exception cref="MemberException">No such member appeared within 5 s, or there are several.</exception>
+    /// <exception cref="DirectException">The member did not confirm the message.</exception>
+    public Task SendDirectAsync(string to, byte[] payload, CancellationToken cancellationToken = default)
+    {
+        var lookup = new JsonObject { ["member"] = to ?? throw new ArgumentNullException(nameof(to)) };
+        return node.RunAsync("sendDirect", lookup, payload ?? throw new ArgumentNullException(nameof(payload)), cancellationToken);
+    }
+
+    /// <summary>Sends a text to one member, in UTF-8.</summary>
+    public Task SendDirectAsync(string to, string text, CancellationToken cancellationToken = default) =>
+        SendDirectAsync(to, JsonWriter.Utf8.GetBytes(text), cancellationToken);
+
+    /// <summary>Subscribes to the direct messages that arrive from now on.</summary>
+    public async Task<DirectSubscription> SubscribeDirectAsync(CancellationToken cancellationToken = default) =>
+        new((await node.CreateAsync("directs", null, null, cancellationToken).ConfigureAwait(false)).Call);
+
+    /// <summary>Returns this node's links, and the results of its resolvers.</summary>
+    public async Task<MeshStatus> GetStatusAsync(CancellationToken cancellationToken = default) =>
+        new((JsonObject)(await node.RunAsync("status", null, null, cancellationToken).ConfigureAwait(false)).Value!);
+
+    /// <summary>Makes the node ask its resolvers at once. It does not wait for their answers.</summary>
+    public Task RefreshAsync(CancellationToken cancellationToken = default) => node.RunAsync("refresh", null, null, cancellationToken);
+
     /// <summary>Replaces this member's <see cref="Member.Metadata"/>, of up to 512 bytes.</summary>
     public Task SetMetadataAsync(byte[] metadata, CancellationToken cancellationToken = default) =>
         node.RunAsync("setMetadata", null, metadata, cancellationToken);
@@ -113,6 +157,10 @@ public sealed class Mesh : IDisposable
     public Task RevokeTicketAsync(string ticket, CancellationToken cancellationToken = default) =>
         node.RunAsync("revokeTicket", ticket ?? throw new ArgumentNullException(nameof(ticket)), null, cancellationToken);
 
+    /// <summary>Waits until other members have the reliable messages that this node has published so far.</summary>
+    /// <exception cref="PublishException">A standalone node has lost its neighbors before one acknowledged them (<c>unanswered</c>).</exception>
+    public Task FlushAsync(CancellationToken cancellationToken = default) => node.RunAsync("flush", null, null, cancellationToken);
+
     /// <summary>Waits until other members have this node's messages, and leaves the mesh.</summary>
     /// <exception cref="LeaveException">The timeout passed first. The node has left all the same.</exception>
     public async Task LeaveAsync(TimeSpan timeout)
@@ -120,7 +168,7 @@ public sealed class Mesh : IDisposable
         await node.RunAsync("leave", timeout, null, CancellationToken.None).ConfigureAwait(false);
     }
 
-    /// <summary>Leaves the mesh within 2 s, and logs a warning if messages may be lost.</summary>
+    /// <summary>Leaves the mesh within 2 s, or 4 s if it is standalone, and logs a warning if messages may be lost.</summary>
     /// <remarks>It then waits for the node's threads, which a slow disk or a silent name server can delay.</remarks>
     public void Dispose() => node.Dispose();
 
@@ -128,13 +176,6 @@ public sealed class Mesh : IDisposable
     /// <inheritdoc cref="Dispose"/>
     public ValueTask DisposeAsync() => new(Task.Run(Dispose));
 #endif
-
-    /// <summary>Asks the library, which knows of a change before <see cref="IsOnline"/> does.</summary>
-    internal async Task<bool> AskOnlineAsync()
-    {
-        Reply status = await node.RunAsync("status", null, null, CancellationToken.None).ConfigureAwait(false);
-        return ((JsonObject)status.Value!).Flag("online");
-    }
 
     private async Task<IReadOnlyList<Member>> ListAsync(string command, CancellationToken cancellationToken)
     {
@@ -173,11 +214,11 @@ public sealed class Mesh : IDisposable
                 online.Set(change.Type == "online");
                 break;
             case "lagged":
-                online.Set(await AskOnlineAsync().ConfigureAwait(false));
+                online.Set((await GetStatusAsync().ConfigureAwait(false)).IsOnline);
                 break;
             case "refused" or "resolver_failed":
                 // These explain why a program finds no mesh.
-                Errors.Warn(change.Description);
+                MeshLog.Warn(change.Description);
                 if (change is { Type: "refused", Reason: "credential" or "ticket" })
                 {
                     online.Refuse(change);
@@ -190,7 +231,7 @@ public sealed class Mesh : IDisposable
         }
         catch (Exception error)
         {
-            Errors.Warn($"a handler of Mesh.Changed failed: {error}");
+            MeshLog.Warn($"a handler of Mesh.Changed failed: {error}");
         }
     }
 }

@@ -33,6 +33,10 @@ public sealed class MeshChannel
         }
         byte[] command = options is null ? plainPublish : JsonWriter.Command("publish", options.ToJson(Name));
         Call call = node.Start(command, payload ?? throw new ArgumentNullException(nameof(payload)));
+        if (Shutdown.HasBegun)
+        {
+            node.ExitFlush.RunAsync().GetAwaiter().GetResult();
+        }
         return call.Id == NativeMethods.Ok ? Task.CompletedTask : FinishAsync(call, cancellationToken);
     }
 
@@ -104,6 +108,10 @@ public sealed class MeshChannel
     /// <exception cref="GroupException">The worker could not start, or could not save its results.</exception>
     public Task ConsumeAsync(GroupOptions options, Func<Job, CancellationToken, Task> handler, CancellationToken cancellationToken = default) =>
         Worker.RunAsync(node, options.For(Selection.Channel(Name)), handler, cancellationToken);
+
+    /// <summary>Starts to exchange files and folders in this channel. A node has one exchange for each channel at a time.</summary>
+    public async Task<FileExchange> OpenFilesAsync(FileExchangeOptions? options = null, CancellationToken cancellationToken = default) =>
+        new((await node.CreateAsync("files", (options ?? new FileExchangeOptions()).ToJson(Name), null, cancellationToken).ConfigureAwait(false)).Call);
 
     private async Task FinishAsync(Call call, CancellationToken cancellationToken)
     {

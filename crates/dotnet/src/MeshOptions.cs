@@ -29,6 +29,9 @@ public sealed class MeshOptions
     /// <summary>How to find other members, such as <c>static:HOST:PORT</c>. The default is <c>lan</c>.</summary>
     public IList<string> Resolvers { get; } = [];
 
+    /// <summary>Resolvers of your own. With any, <see cref="Resolvers"/> has no default.</summary>
+    public IList<IMeshResolver> CustomResolvers { get; } = [];
+
     /// <summary>The UDP address, such as <c>:4555</c>. The default is any free port.</summary>
     public string? Listen { get; set; }
 
@@ -66,15 +69,23 @@ public sealed class MeshOptions
     /// <summary>The number of messages that may wait in each subscription.</summary>
     public int? QueueItems { get; set; }
 
+    /// <summary>The library's settings by name, such as <c>Settings["max_message"] = "8MB"</c>. An unknown name fails the join.</summary>
+    public IDictionary<string, string> Settings { get; } = new SortedDictionary<string, string>(StringComparer.Ordinal);
+
     internal bool? ChosenEcho { get; private set; }
 
-    internal JsonObject ToJson(string mesh)
+    internal JoinOptions For(string mesh)
     {
         if (Store is null && Keep.Count > 0)
         {
             throw new ArgumentException("Keep needs a Store");
         }
-        return new JsonObject
+        var settings = new JsonObject();
+        foreach (KeyValuePair<string, string> setting in Settings)
+        {
+            settings[setting.Key] = setting.Value;
+        }
+        var json = new JsonObject
         {
             ["mesh"] = mesh ?? throw new ArgumentNullException(nameof(mesh)),
             ["name"] = Name,
@@ -87,6 +98,7 @@ public sealed class MeshOptions
             ["selective"] = Selective,
             ["queueBytes"] = QueueBytes,
             ["queueItems"] = QueueItems,
+            ["settings"] = settings,
             ["native"] = new JsonObject
             {
                 ["listen"] = Listen,
@@ -103,6 +115,7 @@ public sealed class MeshOptions
                 ["standalone"] = Standalone,
             },
         };
+        return new JoinOptions(json, [.. CustomResolvers]);
     }
 }
 

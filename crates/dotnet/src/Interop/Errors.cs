@@ -2,7 +2,7 @@ using System.Text;
 
 namespace PeerChannel.Interop;
 
-/// <summary>Converts the library's errors, and prints those that no caller receives.</summary>
+/// <summary>Converts the library's errors.</summary>
 internal static class Errors
 {
     public static Exception FromJson(JsonObject error)
@@ -17,22 +17,15 @@ internal static class Errors
             "JoinError" => new JoinException(message.Replace("`allowWeakPassword: ", "`AllowWeakPassword = ").Replace("`open: ", "`Open = "), code),
             "PublishError" => new PublishException(message, code),
             "RequestError" => new RequestException(message, code, error.Flag("mayHaveArrived")),
+            "MemberError" => new MemberException(message, code),
+            "DirectError" => new DirectException(message, code),
+            "FileError" => new FileException(message, code),
             "GroupError" => new GroupException(message, code),
-            "LeaveError" => new LeaveException(message, error.Integer("uncommitted")),
+            "LeaveError" => new LeaveException(message, error.Integer("uncommitted"), error.Flag("isStored")),
             _ => new MeshException(message, code),
         };
     }
 
     /// <summary>Returns the message of a handler's exception, as text that can be encoded.</summary>
     public static string Reason(Exception error) => Encoding.UTF8.GetString(Encoding.UTF8.GetBytes(error.Message));
-
-    /// <summary>Writes a warning to stderr, as the native library does.</summary>
-    public static void Warn(string text)
-    {
-        if (Environment.GetEnvironmentVariable("PEERCHANNEL_LOG") is not ("off" or "error"))
-        {
-            // The text may quote what another member has sent.
-            Console.Error.WriteLine("peerchannel: " + string.Concat(text.Select(it => char.IsControl(it) ? ' ' : it)));
-        }
-    }
 }
