@@ -23,8 +23,6 @@ import type { Abortable, Member, Payload } from "./values.js";
 /** The default timeout of a request, as in the Rust library. */
 const REQUEST_TIMEOUT_MS = 10_000;
 
-const NODE_ID = /^[0-9a-f]{64}$/i;
-
 const HEADERS: Rule = [
   (value) =>
     typeof value === "object" &&
@@ -48,7 +46,7 @@ export interface PublishOptions extends Abortable {
 }
 
 export interface RequestOptions extends Abortable {
-  /** A member, a node id or a name. Default: any free member that serves the channel. */
+  /** A member, or its name, node id or short id. Default: any free member that serves the channel. */
   to?: Member | string;
   /** In milliseconds. Default: 10 s. */
   timeout?: number;
@@ -104,17 +102,10 @@ export class Channel {
   /** Sends a request, and returns the reply. */
   async request(payload: Payload, options: RequestOptions = {}): Promise<Received> {
     checkOptions(options, { to: RECIPIENT, timeout: MILLIS, failover: FLAG, signal: SIGNAL });
-    const { failover = true, signal } = options;
-    const body = toBytes(payload);
-    let { timeout = REQUEST_TIMEOUT_MS } = options;
-    let to = typeof options.to === "object" ? options.to.nodeId : options.to;
-    if (to !== undefined && !NODE_ID.test(to)) {
-      const began = performance.now();
-      to = await this.#context.findMember(to, timeout, signal);
-      timeout = Math.max(Math.round(timeout - (performance.now() - began)), 0);
-    }
+    const { failover = true, timeout = REQUEST_TIMEOUT_MS, signal } = options;
+    const to = typeof options.to === "object" ? options.to.nodeId : options.to;
     const command = { request: { channel: this.name, to, failover, timeout } };
-    const reply = await this.#context.bridge.send<string>(command, body, signal);
+    const reply = await this.#context.bridge.send<string>(command, toBytes(payload), signal);
     return new Received(reply.value, reply.payload);
   }
 

@@ -19,6 +19,4 @@ export interface Context {
   publishes: Publishes;
   /** The storage names of the cursors of open subscriptions. */
   cursorsInUse: Set<string>;
-  /** Returns the node id of the other member that has a name. */
-  findMember(name: string, timeout: number, signal?: AbortSignal): Promise<string>;
 }

@@ -93,6 +93,7 @@ const CLASSES: Record<string, new (message: string) => Error> = {
   ClosedError,
   JoinError,
   LeaveError,
+  MemberError,
   PublishError,
   RequestError,
   TicketError,

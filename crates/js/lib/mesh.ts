@@ -63,14 +63,7 @@ export class Mesh {
     ({ meshName: this.meshName, name: this.name, nodeId: this.nodeId } = joined);
     const monitor = (this.#monitor = new Monitor(bridge, storage, joined.rights));
     this.#firstEvents = new Events(monitor.events);
-    const findMember = monitor.findMember.bind(monitor);
-    this.#context = {
-      bridge,
-      storage,
-      publishes: new Publishes(),
-      cursorsInUse: new Set(),
-      findMember,
-    };
+    this.#context = { bridge, storage, publishes: new Publishes(), cursorsInUse: new Set() };
     this.closed = bridge.closed.then(async (error) => {
       await storage.release();
       return error instanceof ClosedError ? undefined : error;

@@ -1,9 +1,9 @@
-// Follows the events of a mesh, for the calls that wait for a neighbor or a member. It also remembers the
+// Follows the events of a mesh, for the calls that wait for a neighbor. It also remembers the
 // members' URLs and a renewed credential for the next join.
 
 import type { Bridge } from "./bridge.js";
 import type { NodeStorage } from "./context.js";
-import { ClosedError, JoinError, MemberError, type JoinErrorReason } from "./errors.js";
+import { ClosedError, JoinError, type JoinErrorReason } from "./errors.js";
 import { EventQueue } from "./event-queue.js";
 import { Events, readEvents } from "./events.js";
 import { rememberUrls, storeCredential } from "./storage/records.js";
@@ -56,21 +56,6 @@ export class Monitor {
       if (!this.#refusal && !this.#wasOnline && resolvers.every(({ error }) => error !== null)) {
         throw joinError("unreachable", resolvers.map(({ error }) => error).join("; "));
       }
-      await this.#changes.changed(seen, remaining, signal);
-    }
-  }
-
-  async findMember(name: string, timeout: number, signal?: AbortSignal): Promise<string> {
-    const deadline = performance.now() + timeout;
-    for (;;) {
-      const seen = this.#changes.version;
-      const [member, second] = (await this.#bridge.ask<Member[]>("members", signal)).filter(
-        (it) => !it.own && it.status === "alive" && it.name === name.normalize(),
-      );
-      if (second) throw new MemberError(`several members are named "${name}": use a node id`);
-      if (member) return member.nodeId;
-      const remaining = deadline - performance.now();
-      if (remaining <= 0) throw new MemberError(`no other member is named "${name}"`);
       await this.#changes.changed(seen, remaining, signal);
     }
   }
