@@ -26,6 +26,16 @@ export function integerFrom(min: number): Rule {
   return [accepts, `a 32-bit integer, ${min} or more`];
 }
 
+/** Accepts a plain object whose values all pass a test. */
+export function recordOf(accepts: Rule[0], values: string): Rule {
+  const acceptsAll = (value: unknown) =>
+    typeof value === "object" &&
+    value !== null &&
+    !(Symbol.iterator in value) &&
+    Object.values(value).every(accepts);
+  return [acceptsAll, `a plain object of ${values}`];
+}
+
 export function check(name: string, value: unknown, [accepts, expected]: Rule): void {
   if (!accepts(value)) throw new TypeError(`${name} must be ${expected}`);
 }

@@ -10,6 +10,7 @@ import {
   check,
   checkOptions,
   integerFrom,
+  recordOf,
   toBytes,
   type Rule,
 } from "./arguments.js";
@@ -23,13 +24,11 @@ import type { Abortable, Member, Payload } from "./values.js";
 /** The default timeout of a request, as in the Rust library. */
 const REQUEST_TIMEOUT_MS = 10_000;
 
-const HEADERS: Rule = [
-  (value) =>
-    typeof value === "object" &&
-    value !== null &&
-    !(Symbol.iterator in value) &&
-    Object.values(value).every(TEXT[0]),
-  "a plain object of strings",
+const HEADERS = recordOf(TEXT[0], "strings");
+
+const DUE: Rule = [
+  (value) => (value instanceof Date || MILLIS[0](value)) && Number.isFinite(Number(value)),
+  "a Date, or a finite number of milliseconds, 0 or more",
 ];
 
 const RECIPIENT: Rule = [
@@ -43,6 +42,8 @@ export interface PublishOptions extends Abortable {
   /** Messages with one id in one channel within 10 minutes count once, so the publish is safe to repeat. */
   id?: string;
   headers?: Record<string, string>;
+  /** When consumer groups may start the job: a time, or a delay in milliseconds. Subscribers get it at once. */
+  due?: Date | number;
 }
 
 export interface RequestOptions extends Abortable {
@@ -70,7 +71,7 @@ export class Channel {
    * another member has it. An aborted publish is sent once or not at all.
    */
   async publish(payload: Payload, options: PublishOptions = {}): Promise<Published> {
-    checkOptions(options, { key: PAYLOAD, id: TEXT, headers: HEADERS, signal: SIGNAL });
+    checkOptions(options, { key: PAYLOAD, id: TEXT, headers: HEADERS, due: DUE, signal: SIGNAL });
     const { bridge, publishes } = this.#context;
     const command = { publish: { ...this.#envelope(options), volatile: false } };
     const body = toBytes(payload);
@@ -118,7 +119,13 @@ export class Channel {
     return new Server(bridge, id, handler);
   }
 
-  #envelope({ key = "", id, headers = {} }: PublishOptions) {
-    return { channel: this.name, key: [...toBytes(key)], id, headers: Object.entries(headers) };
+  #envelope({ key = "", id, headers = {}, due }: PublishOptions) {
+    return {
+      channel: this.name,
+      key: [...toBytes(key)],
+      id,
+      headers: Object.entries(headers),
+      due: typeof due === "number" ? Date.now() + due : due?.getTime(),
+    };
   }
 }

@@ -1,6 +1,6 @@
 // Joining a mesh, on either platform.
 
-import { FLAG, SIGNAL, TEXT, check, checkOptions, integerFrom } from "./arguments.js";
+import { FLAG, SIGNAL, TEXT, check, checkOptions, integerFrom, recordOf } from "./arguments.js";
 import { Bridge, type StartThread } from "./bridge.js";
 import type { NodeStorage } from "./context.js";
 import { ClosedError } from "./errors.js";
@@ -11,7 +11,7 @@ import {
   storeCredential,
   storedCredential,
 } from "./storage/records.js";
-import type { Abortable, LogLevel, Storage } from "./values.js";
+import type { Abortable, LogLevel, Settings, Storage } from "./values.js";
 
 export interface JoinOptions extends Abortable {
   /** The mesh's password. It is never stored. */
@@ -39,6 +39,8 @@ export interface JoinOptions extends Abortable {
   queueBytes?: number;
   /** Maximum number of items queued in one subscription. Default: 65,536. */
   queueItems?: number;
+  /** Further settings by name, which take precedence. An unknown name is a `TypeError`. */
+  settings?: Settings;
   /** What the node writes to the console. Default: `warn`. */
   log?: LogLevel;
 }
@@ -53,6 +55,11 @@ export interface Platform {
 
 const LOG_LEVELS: unknown[] = ["off", "error", "warn", "info"];
 
+const SETTINGS = recordOf(
+  (value) => ["string", "number", "boolean"].includes(typeof value),
+  "strings, numbers and booleans",
+);
+
 /** @internal */
 export async function joinOn(
   platform: Platform,
@@ -60,7 +67,7 @@ export async function joinOn(
   options: JoinOptions,
 ): Promise<Mesh> {
   checkArguments(mesh, options);
-  const { signal, log = "warn", password, ticket, queueBytes, queueItems } = options;
+  const { signal, log = "warn", password, ticket, queueBytes, queueItems, settings } = options;
   const {
     name = "",
     allowWeakPassword = false,
@@ -77,6 +84,7 @@ export async function joinOn(
     const join = {
       ...{ mesh, name, password, allowWeakPassword, open, ticket, echo, queueBytes, queueItems },
       selective,
+      settings,
       seed: identitySeed(storage),
       member: storedCredential(storage),
       resolvers: [options.resolver ?? [], rememberedUrls(storage)].flat(),
@@ -121,6 +129,7 @@ function checkArguments(mesh: string, options: JoinOptions): void {
     storage: [isStorage, "an object with get and set, such as a Map"],
     queueBytes: integerFrom(1),
     queueItems: integerFrom(1),
+    settings: SETTINGS,
     log: [(value) => LOG_LEVELS.includes(value), `one of ${LOG_LEVELS.join(", ")}`],
     signal: SIGNAL,
   });

@@ -102,13 +102,24 @@ export class Mesh {
 
   /** Lists the known members, including this node and those that recently left or failed. */
   async members(): Promise<Member[]> {
-    return withBytes(await this.#context.bridge.ask("members"));
+    return (await this.#context.bridge.ask<Member[]>("members")).map(withBytes);
   }
 
   /** Waits until a neighbor has sent its member list, and returns the members. */
   async waitMembers(options: Abortable = {}): Promise<Member[]> {
     checkOptions(options, { signal: SIGNAL });
-    return withBytes(await this.#context.bridge.ask("waitMembers", options.signal));
+    return (await this.#context.bridge.ask<Member[]>("waitMembers", options.signal)).map(withBytes);
+  }
+
+  /**
+   * Finds the other live member that has a name, a node id or a short id. Waits up to `timeout` (5 s) for one to
+   * appear, and throws `MemberError` if none does or several match.
+   */
+  async member(name: string, options: Abortable & { timeout?: number } = {}): Promise<Member> {
+    check("the name", name, TEXT);
+    checkOptions(options, { timeout: MILLIS, signal: SIGNAL });
+    const findMember = { member: name, timeout: options.timeout };
+    return withBytes(await this.#context.bridge.ask({ findMember }, options.signal));
   }
 
   /** Subscribes to events. The first subscription also yields those since the join. */
@@ -157,6 +168,15 @@ export class Mesh {
   }
 
   /**
+   * Waits until the messages that this node has published so far are committed, including those of publishes that
+   * were not awaited. It has no timeout.
+   */
+  async flush(options: Abortable = {}): Promise<void> {
+    checkOptions(options, { signal: SIGNAL });
+    await this.#context.bridge.ask("flush", options.signal);
+  }
+
+  /**
    * Leaves the mesh and ends the Worker. It first waits up to `timeout` (10 s) until this node's messages are
    * committed, including those of publishes that were not awaited, and otherwise throws `LeaveError`. The node
    * has left in either case.
@@ -190,6 +210,6 @@ export class Mesh {
   }
 }
 
-function withBytes(members: Member[]): Member[] {
-  return members.map((member) => ({ ...member, metadata: Uint8Array.from(member.metadata) }));
+function withBytes(member: Member): Member {
+  return { ...member, metadata: Uint8Array.from(member.metadata) };
 }

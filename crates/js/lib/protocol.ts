@@ -1,7 +1,7 @@
 // The messages between a program and its Worker, and the commands of the WebAssembly module.
 // `crates/calls/src/command.rs` is the other side of `Command`.
 
-import type { LossReport, LogLevel } from "./values.js";
+import type { LossReport, LogLevel, Settings } from "./values.js";
 
 /** Milliseconds. `Infinity` becomes `null` in JSON, which means no limit. */
 type Millis = number;
@@ -9,6 +9,7 @@ type Millis = number;
 export type Start = "live" | "latest" | { last: number } | { age: Millis } | { time: Millis };
 
 export type Command =
+  | "flush"
   | "refresh"
   | "members"
   | "waitMembers"
@@ -21,6 +22,7 @@ export type Command =
   | { meshName: string }
   | { join: JoinCommand }
   | { leave: Millis }
+  | { findMember: { member: string; timeout?: Millis } }
   | { invite: Millis | null }
   | { admitByTicket: [lifetime: Millis, uses: number | null] }
   | { revokeTicket: string }
@@ -50,6 +52,7 @@ interface JoinCommand {
   selective: boolean;
   queueBytes?: number;
   queueItems?: number;
+  settings?: Settings;
 }
 
 interface PublishCommand {
@@ -57,6 +60,7 @@ interface PublishCommand {
   key: number[];
   id?: string;
   headers: [string, string][];
+  due?: Millis;
   volatile: boolean;
 }
 

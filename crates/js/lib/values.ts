@@ -129,3 +129,6 @@ export interface Storage {
   get(name: string): string | undefined;
   set(name: string, value: string): unknown;
 }
+
+/** The library's settings by name, such as `{ max_message: "8MB" }`. A number counts bytes or milliseconds. */
+export type Settings = Record<string, string | number | boolean>;
