@@ -1,7 +1,7 @@
 // The program's end of the connection to a Worker: it matches replies to calls, and sends the calls of one
 // task in one message.
 
-import { BusyError, WorkerError, toError } from "./errors.js";
+import { BusyError, ClosedError, TimeoutError, WorkerError, toError } from "./errors.js";
 import type { Command, Order, Report, Setup } from "./protocol.js";
 import { ignore } from "./waiting.js";
 
@@ -17,6 +17,8 @@ const EMPTY = new Uint8Array();
 export interface Thread {
   post(message: Setup | Order[]): void;
   terminate(): void;
+  /** Blocks for a moment, and delivers the reports that have arrived. Only Node.js can. */
+  poll?(): void;
 }
 
 export type StartThread = (
@@ -31,9 +33,14 @@ export interface Result<T> {
   payload: Uint8Array;
 }
 
-interface Pending {
+interface Settle {
   resolve(result: Result<never>): void;
   reject(error: unknown): void;
+}
+
+interface Pending extends Settle {
+  /** Whether the call is a reliable publish. */
+  isPublish: boolean;
 }
 
 export class Bridge {
@@ -45,6 +52,9 @@ export class Bridge {
   #lastId = 0;
   #sending = { calls: 0, bytes: 0 };
   #error: Error | undefined;
+  /** The number of reliable publishes that have failed because the node left, or while the process exits. */
+  #cutOff = 0;
+  #isExiting = false;
   #announceClosed!: (error: Error) => void;
   #collected = new FinalizationRegistry<number>((id) => this.release(id));
 
@@ -62,9 +72,30 @@ export class Bridge {
     return this.#error;
   }
 
+  /** The number of reliable publishes that are still waiting, or were cut off by a leave or an exit. */
+  get unaccepted(): number {
+    return [...this.#pending.values()].filter((it) => it.isPublish).length + this.#cutOff;
+  }
+
   /** Runs a command and returns its value. */
   async ask<T>(command: Command, signal?: AbortSignal): Promise<T> {
     return (await this.call<T>(command, signal)).value;
+  }
+
+  /** Like `ask`, but blocks for up to `timeout` milliseconds. It is for an exit handler, where promises never settle. */
+  askAtExit<T>(command: Command, timeout: number): T {
+    this.#isExiting = true;
+    let outcome: { value: T } | { error: unknown } | undefined;
+    this.#start(++this.#lastId, command, undefined, {
+      resolve: (result) => (outcome = result),
+      reject: (error) => (outcome = { error }),
+    });
+    this.flush();
+    const deadline = performance.now() + timeout;
+    while (!outcome && performance.now() < deadline) this.#thread.poll?.();
+    if (!outcome) throw new TimeoutError(`no answer in ${timeout} ms`);
+    if ("error" in outcome) throw outcome.error;
+    return outcome.value;
   }
 
   /** Runs a command. An abort cancels it. */
@@ -116,8 +147,7 @@ export class Bridge {
     if (this.#error) return;
     this.#error = error;
     this.#thread.terminate();
-    for (const pending of this.#pending.values()) pending.reject(error);
-    this.#pending.clear();
+    for (const id of this.#pending.keys()) this.#reject(id, error);
     this.#announceClosed(error);
   }
 
@@ -126,8 +156,7 @@ export class Bridge {
     const result = new Promise<Result<T>>((resolve, reject) => {
       if (this.#error) throw this.#error;
       signal?.throwIfAborted();
-      this.#order([id, JSON.stringify(command), payload]);
-      this.#pending.set(id, { resolve, reject });
+      this.#start(id, command, payload, { resolve, reject });
     });
     if (!signal) return result;
     const abort = () => {
@@ -136,6 +165,19 @@ export class Bridge {
     };
     signal.addEventListener("abort", abort);
     return result.finally(() => signal.removeEventListener("abort", abort));
+  }
+
+  #start(id: number, command: Command, payload: Uint8Array | undefined, settle: Settle): void {
+    this.#order([id, JSON.stringify(command), payload]);
+    const isPublish =
+      typeof command === "object" && "publish" in command && !command.publish.volatile;
+    this.#pending.set(id, { ...settle, isPublish });
+  }
+
+  #reject(id: number, error: Error): void {
+    const pending = this.#take(id);
+    if (pending?.isPublish && (this.#isExiting || error instanceof ClosedError)) this.#cutOff += 1;
+    pending?.reject(error);
   }
 
   #order(order: Order): void {
@@ -155,7 +197,7 @@ export class Bridge {
         return this.#take(id)?.resolve({ id, value: JSON.parse(json) as never, payload });
       }
       case "reject":
-        return this.#take(report[1])?.reject(toError(JSON.parse(report[2])));
+        return this.#reject(report[1], toError(JSON.parse(report[2])));
       case "log":
         return log(report[1], report[2]);
       case "crash":

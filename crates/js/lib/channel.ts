@@ -15,6 +15,7 @@ import {
   type Rule,
 } from "./arguments.js";
 import type { Context } from "./context.js";
+import { ClosedError } from "./errors.js";
 import { Received } from "./message.js";
 import { Published } from "./published.js";
 import { Server, type Handler } from "./server.js";
@@ -72,13 +73,10 @@ export class Channel {
    */
   async publish(payload: Payload, options: PublishOptions = {}): Promise<Published> {
     checkOptions(options, { key: PAYLOAD, id: TEXT, headers: HEADERS, due: DUE, signal: SIGNAL });
-    const { bridge, publishes } = this.#context;
+    const { bridge, isLeaving } = this.#context;
+    if (isLeaving) throw new ClosedError("this node has left the mesh");
     const command = { publish: { ...this.#envelope(options), volatile: false } };
-    const body = toBytes(payload);
-    return new Published(
-      bridge,
-      await publishes.run(() => bridge.send(command, body, options.signal)),
-    );
+    return new Published(bridge, await bridge.send(command, toBytes(payload), options.signal));
   }
 
   /** Sends a small message that may be lost and is never retained, such as a pointer's position. */

@@ -1,7 +1,6 @@
 // What the handles of one mesh share.
 
 import type { Bridge } from "./bridge.js";
-import type { Publishes } from "./publishes.js";
 import type { Storage } from "./values.js";
 
 /** The storage of one node, which nobody else uses until it is released. */
@@ -16,7 +15,8 @@ export interface NodeStorage extends Storage {
 export interface Context {
   bridge: Bridge;
   storage: NodeStorage;
-  publishes: Publishes;
+  /** Whether `leave` was called, after which reliable publishes are refused. */
+  isLeaving: boolean;
   /** The storage names of the cursors of open subscriptions. */
   cursorsInUse: Set<string>;
 }

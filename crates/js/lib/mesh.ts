@@ -16,13 +16,15 @@ import type { Context, NodeStorage } from "./context.js";
 import { ClosedError, LeaveError } from "./errors.js";
 import { Events, readEvents } from "./events.js";
 import { Monitor } from "./monitor.js";
-import { Publishes } from "./publishes.js";
 import { Subscription, type SubscribeOptions } from "./subscription.js";
 import type { Abortable, Member, Payload, Stats, Status } from "./values.js";
 import { ignore } from "./waiting.js";
 
 /** The default timeout of `leave`, as in the Python package. */
 const LEAVE_TIMEOUT_MS = 10_000;
+
+/** How long an exiting process waits for an answer of its Worker. A leave takes 2 s more than its timeout. */
+const EXIT_PATIENCE_MS = 2 * LEAVE_TIMEOUT_MS;
 
 /** The default lifetime of a ticket that admits, as for `peerchannel invite --admit`. */
 const ADMIT_LIFETIME_MS = 86_400_000;
@@ -63,7 +65,7 @@ export class Mesh {
     ({ meshName: this.meshName, name: this.name, nodeId: this.nodeId } = joined);
     const monitor = (this.#monitor = new Monitor(bridge, storage, joined.rights));
     this.#firstEvents = new Events(monitor.events);
-    this.#context = { bridge, storage, publishes: new Publishes(), cursorsInUse: new Set() };
+    this.#context = { bridge, storage, isLeaving: false, cursorsInUse: new Set() };
     this.closed = bridge.closed.then(async (error) => {
       await storage.release();
       return error instanceof ClosedError ? undefined : error;
@@ -188,11 +190,11 @@ export class Mesh {
   }
 
   async #leave(timeout: number): Promise<void> {
-    const { bridge, publishes } = this.#context;
-    publishes.close();
+    const { bridge } = this.#context;
+    this.#context.isLeaving = true;
     let uncommitted = 0;
     try {
-      const left = bridge.ask({ leave: timeout > 0 ? await publishes.drain(timeout) : 0 });
+      const left = bridge.ask({ leave: timeout });
       // A page that is being unloaded may run no further task.
       bridge.flush();
       await left;
@@ -203,11 +205,32 @@ export class Mesh {
       bridge.close(new ClosedError("this node has left the mesh"));
       await this.closed;
     }
-    uncommitted += publishes.unaccepted;
-    if (uncommitted === 0) return;
-    const message = `this node has left before ${uncommitted} of its messages were committed`;
-    throw Object.assign(new LeaveError(message), { uncommitted });
+    uncommitted += bridge.unaccepted;
+    if (uncommitted > 0) throw leaveError(uncommitted);
   }
+
+  /** @internal Leaves without the event loop, which an exiting process no longer runs. It warns of a loss. */
+  leaveAtExit(): void {
+    const { bridge } = this.#context;
+    if (bridge.error) return;
+    let uncommitted = 0;
+    try {
+      const { online } = bridge.askAtExit<Status>("status", EXIT_PATIENCE_MS);
+      bridge.askAtExit({ leave: online ? LEAVE_TIMEOUT_MS : 0 }, EXIT_PATIENCE_MS);
+    } catch (error) {
+      if (!(error instanceof LeaveError)) {
+        return console.warn(`peerchannel: messages may be lost at exit: ${error}`);
+      }
+      uncommitted = error.uncommitted;
+    }
+    uncommitted += bridge.unaccepted;
+    if (uncommitted > 0) console.warn(`peerchannel: ${leaveError(uncommitted).message}`);
+  }
+}
+
+function leaveError(uncommitted: number): LeaveError {
+  const message = `this node has left before ${uncommitted} of its messages were committed`;
+  return Object.assign(new LeaveError(message), { uncommitted });
 }
 
 function withBytes(member: Member): Member {

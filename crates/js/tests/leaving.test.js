@@ -30,6 +30,21 @@ h.test("leaving waits for earlier publishes, and refuses later ones", async (t) 
   assert.deepEqual(native.received("chat"), texts);
 });
 
+h.test("a flush waits for publishes that were not awaited, and needs a member", async (t) => {
+  const { native, page } = await pair(t);
+  await page.evaluate(async () => {
+    void mesh.channel("chat").publish("arrives", { key: "k" });
+    await mesh.flush();
+  });
+  await native.event({ event: "message", payload: "arrives" });
+  await native.kill();
+  const { name } = await page.evaluate(() => {
+    void mesh.channel("chat").publish("waits");
+    return failure(() => mesh.flush({ signal: AbortSignal.timeout(200) }));
+  });
+  assert.equal(name, "TimeoutError");
+});
+
 h.test("a leave that does not wait counts the publishes that it cuts off", async (t) => {
   const { page } = await pair(t);
   const [error, refused] = await page.evaluate(async () => {

@@ -141,6 +141,40 @@ h.test("a Node.js program joins, keeps its key and its cursor, and exits", async
   await native.event({ event: "message", payload: "read c", from });
 });
 
+/** Runs a program that joins through `native` and goes on with `code`. Returns its `stderr`, and any exit `code`. */
+async function runAndExit(native, code) {
+  const program = `
+      import { join } from "peerchannel";
+      const mesh = await join("kitchen", { open: true, resolver: "${native.url}" });
+      await mesh.waitMembers();
+      const chat = mesh.channel("chat");
+      ${code}
+    `;
+  await install();
+  const options = { cwd: project, timeout: h.TIMEOUT_MS };
+  const ran = promisify(execFile)(process.execPath, [write("exit.js", program)], options);
+  return ran.catch((error) => error);
+}
+
+h.test("a publish that is not awaited survives an uncaught exception", async (t) => {
+  const native = await h.startMember(t);
+  const { code, stderr } = await runAndExit(
+    native,
+    `chat.publish("last"); throw new Error("bug");`,
+  );
+  assert.equal(code, 1);
+  assert.doesNotMatch(stderr, /peerchannel:/);
+  await native.event({ event: "message", payload: "last" });
+  await native.event({ event: "member_down", reason: "left" });
+});
+
+h.test("a publish that fails during an exit is reported", async (t) => {
+  const exit = `chat.publish("x".repeat(2e6)); process.exit(7);`;
+  const { code, stderr } = await runAndExit(await h.startMember(t), exit);
+  assert.equal(code, 7);
+  assert.match(stderr, /before 1 of its messages were committed/);
+});
+
 for (const mode of ["dev", "build"]) {
   h.test(`a Vite project works without configuration, in ${mode}`, async (t) => {
     const [native, vite] = await Promise.all([h.startMember(t), import("vite"), install()]);
