@@ -49,7 +49,9 @@ fn run_automatic(command: &Path) -> Result<(), String> {
     };
     if let Some(reason) = build::missing()? {
         report_skip(&reason, env::var_os("PEERCHANNEL_SKIPS").map(PathBuf::from).as_deref())?;
-        return process::run(&mut embedded(command)?);
+        // The other tests may need what a stale build lacks.
+        let is_stale = sources::has_interface_changed(&root())?;
+        return if is_stale { run_served(command) } else { process::run(&mut embedded(command)?) };
     }
     let outcome = process::run(&mut fresh(profile, command)?);
     if profile == Profile::Dev {
@@ -57,11 +59,15 @@ fn run_automatic(command: &Path) -> Result<(), String> {
         let built = root().join(FOLDER).join("dist");
         fs::remove_dir_all(&built).map_err(at(&built))?;
     }
+    outcome.and(run_served(command))
+}
+
+fn run_served(command: &Path) -> Result<(), String> {
     let served = served(env::var(ONLY).ok().as_deref());
     if served.is_empty() {
-        return outcome;
+        return Ok(());
     }
-    outcome.and(process::run(embedded(command)?.env(ONLY, served.join(","))))
+    process::run(embedded(command)?.env(ONLY, served.join(",")))
 }
 
 fn embedded(command: &Path) -> Result<Command, String> {
