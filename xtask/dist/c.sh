@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs a C program with each archive beside a native member: natively, under qemu or under Wine.
-# With this machine's archive, it also builds the example with pkg-config, and runs it under valgrind.
+# With this machine's archive, it also builds the example with pkg-config, and runs it under valgrind,
+# and then runs the C column of the table of scenarios.
 # shellcheck source=xtask/dist/member.sh
 . "$(dirname "$0")/member.sh"
 
@@ -35,6 +36,12 @@ check_example() {
     expect bye cat hello.log
 }
 
+check_table() {
+    read -ra flags < <(PKG_CONFIG_PATH=$1/lib/pkgconfig pkg-config --cflags --libs peerchannel libcjson)
+    cc "${strict[@]}" "$repository/xtask/table/actor.c" -o actor "${flags[@]}"
+    LD_LIBRARY_PATH=$PWD/$1/lib table c "$PWD/actor"
+}
+
 start_member kitchen
 checked=0
 for archive; do
@@ -45,6 +52,7 @@ for archive; do
     *-"$(uname -m)"-unknown-linux-gnu)
         check_process "$name" cc
         check_example "$name"
+        check_table "$name"
         ;;
     *-aarch64-unknown-linux-gnu)
         check_process "$name" aarch64-linux-gnu-gcc qemu-aarch64-static -cpu cortex-a53 -L /usr/aarch64-linux-gnu

@@ -8,6 +8,7 @@
 wait_seconds=600
 
 command=$PEERCHANNEL
+skips=${PEERCHANNEL_SKIPS:-}
 unset "${!PEERCHANNEL@}"
 export PEERCHANNEL_PASSWORD="violet anchor tundra pickle orbit lamp"
 scratch=$(mktemp -d)
@@ -35,6 +36,16 @@ start_member() {
     eventually grep -q '127.0.0.1:[0-9]' "$1.log"
     # shellcheck disable=SC2034
     resolver=static:$(grep -o -m 1 '127.0.0.1:[0-9]*' "$1.log" | head -n 1)
+}
+
+# table COLUMN ACTOR...: runs a column of the table of scenarios.
+table() {
+    step "the table of scenarios"
+    if ! python3 -c 'from typing import Self' 2>/dev/null; then
+        echo "table of scenarios ($1): needs Python 3.11" | tee -a "${skips:-/dev/null}"
+        return
+    fi
+    PEERCHANNEL_SKIPS=$skips python3 -B "$repository/xtask/table/table.py" "$command" "$@" 3>&-
 }
 
 # freeze PID: stops a process. On a busy machine it keeps running for a while after the signal, so this waits.

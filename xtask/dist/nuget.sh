@@ -68,3 +68,5 @@ echo -n stale >pages/menu
 expect tea page two
 page one --request PUT --data cake
 eventually has_page two cake
+
+table dotnet dotnet "$PWD/built/bin/Table/debug/Table.dll"

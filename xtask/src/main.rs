@@ -27,6 +27,7 @@ mod performance;
 mod process;
 mod python;
 mod sim;
+mod table;
 mod test;
 mod tidy;
 mod tree;
@@ -101,6 +102,8 @@ usage: cargo xtask COMMAND
   python lint                    ruff and mypy on the Python package
   c test [--command FILE]        the C example under valgrind, built from the library's archive
   dotnet test [--command FILE]   the C# tests and examples on .NET and Mono, built from the package
+  table test [--command FILE]    the table of scenarios through Rust, the command and `node --json`; the
+                                 tests of Python, JavaScript, C and .NET run their own columns
   web test [--command FILE]      the dashboard's page in headless Chromium; needs Node.js
   web lint                       ESLint, Prettier and tsc on that page
   js build                       the npm package, into crates/js/dist; needs Node.js, clang, llvm-ar
@@ -160,6 +163,7 @@ fn main() -> ExitCode {
         }
         ["js", rest @ ..] => js::run(rest),
         [language @ ("c" | "dotnet"), rest @ ..] => bindings::run(language, rest),
+        ["table", rest @ ..] => table::run(rest),
         ["web", rest @ ..] => web::run(rest),
         ["dist", rest @ ..] => dist::run(rest),
         ["package", rest @ ..] => package::run(rest),

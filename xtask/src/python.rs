@@ -11,7 +11,7 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use crate::process::{self, at, is_runnable, target_dir};
-use crate::root;
+use crate::{root, table};
 
 // Pinned, so that a new release does not fail an unrelated change.
 const TOOLS: [&str; 4] = ["maturin==1.17.*", "ruff==0.17.*", "mypy==2.5.*", "griffe==2.5.*"];
@@ -36,7 +36,7 @@ const TEST_BUILD: [&str; 11] = [
     "--config=profile.dev.package.xxhash-rust.opt-level=1",
 ];
 
-const PYTHON: &str = if cfg!(windows) { "python" } else { "python3" };
+pub(crate) const PYTHON: &str = if cfg!(windows) { "python" } else { "python3" };
 
 /// Runs `cargo xtask python ARGS`.
 pub(crate) fn run(args: &[&str]) -> Result<(), String> {
@@ -59,7 +59,8 @@ pub(crate) fn missing() -> Option<String> {
     (!is_usable).then(|| format!("needs `{PYTHON}` 3.11 or later with venv (Debian: python3-venv)"))
 }
 
-/// Tests the wheel against `command`, the `peerchannel` executable.
+/// Tests the wheel against `command`, the `peerchannel` executable. Without arguments for pytest, this includes its
+/// column of the table of scenarios.
 fn test(command: &Path, pytest_args: &[&str]) -> Result<(), String> {
     let command = path::absolute(command).map_err(at(command))?;
     fs::metadata(&command).map_err(at(&command))?;
@@ -72,7 +73,13 @@ fn test(command: &Path, pytest_args: &[&str]) -> Result<(), String> {
 
     let mut pytest = installed.environment.module("pytest");
     pytest.args(["-q", "-p", "no:cacheprovider"]).arg(format!("--command={}", command.display()));
-    process::run(pytest.args(pytest_args))
+    let outcome = process::run(pytest.args(pytest_args));
+    if !pytest_args.is_empty() {
+        return outcome;
+    }
+    let mut column = table::column(&command, "python");
+    column.arg(installed.environment.interpreter()).arg(table::folder().join("actor.py"));
+    outcome.and(process::run(column.env_remove("PYTHONPATH")))
 }
 
 /// Lints the Python package. Runs ruff on every file, and mypy on every file except the tests. Also checks

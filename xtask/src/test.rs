@@ -3,8 +3,8 @@
 //! It includes the tests that plain `cargo test` ignores, and with `--rest` it leaves out those which that command
 //! runs. The large simulations and soak tests are in modules named `full`, and run only with `--full`.
 //!
-//! A run without a filter includes the tests of the Python and NuGet packages, the C example, the dashboard's page
-//! and the embedded build of the npm package, or lists them as skipped if their tools are missing. The doc tests
+//! A run without a filter includes the tests of the Python and NuGet packages, the C example, the dashboard's page,
+//! the table of scenarios and the npm package, or lists them as skipped if their tools are missing. The doc tests
 //! and most of these suites run in parallel with the other Rust tests.
 //!
 //! The command uses cargo-nextest if it is installed and `cargo test` otherwise. Neither retries a test.
@@ -29,7 +29,7 @@ use std::time::SystemTime;
 pub(crate) use self::background::Background;
 use crate::default_members::DefaultMembers;
 use crate::process::{self, cargo, debug_command, is_runnable, shown, target_dir};
-use crate::{bindings, nextest, npm, python, tidy};
+use crate::{bindings, nextest, npm, python, table, tidy};
 
 /// Cargo arguments that select the test targets. They exclude doc tests, which nextest cannot run. They also
 /// exclude benches, which clippy already builds.
@@ -50,11 +50,12 @@ type Suite = (&'static str, &'static str, fn() -> Option<String>);
 /// The name and process of a [`Suite`].
 type RunningSuite = (&'static str, Background);
 
-const PARALLEL_SUITES: [Suite; 4] = [
+const PARALLEL_SUITES: [Suite; 5] = [
     ("Python tests", "python", python::missing),
     ("browser tests", "web", npm::missing_for_browser),
     ("C example", "c", bindings::missing_for_c),
     (".NET tests", "dotnet", bindings::missing_for_dotnet),
+    ("table of scenarios", "table", table::missing),
 ];
 
 /// The suite that runs after the Rust tests. Each of its pages compiles a WebAssembly module, and beside those tests

@@ -1,11 +1,11 @@
 // The packed tarball in a project outside the checkout, and the examples of the manual.
 
 import assert from "node:assert/strict";
-import { execFile } from "node:child_process";
+import { execFile, spawnSync } from "node:child_process";
 import { cpSync, mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after } from "node:test";
+import { after, test } from "node:test";
 import { promisify } from "node:util";
 import * as h from "./harness/index.js";
 
@@ -173,6 +173,22 @@ h.test("a publish that fails during an exit is reported", async (t) => {
   const { code, stderr } = await runAndExit(await h.startMember(t), exit);
   assert.equal(code, 7);
   assert.match(stderr, /before 1 of its messages were committed/);
+});
+
+// The table has its own time limits.
+test("the table of scenarios", async (t) => {
+  if (spawnSync("python3", ["-c", "from typing import Self"]).status !== 0) {
+    h.reportSkip("table of scenarios (js)", "needs Python 3.11");
+    return t.skip();
+  }
+  await install();
+  const actor = join(project, "actor.js");
+  cpSync(join(import.meta.dirname, "harness/table-actor.js"), actor);
+  const table = join(h.PACKAGE, "../../xtask/table/table.py");
+  const args = ["-B", table, process.env.PEERCHANNEL, "js", process.execPath, actor];
+  const ran = promisify(execFile)("python3", args);
+  const { stdout } = await ran.catch((error) => assert.fail(`${error.message}${error.stdout}`));
+  t.diagnostic(stdout);
 });
 
 for (const mode of ["dev", "build"]) {

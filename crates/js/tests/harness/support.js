@@ -19,12 +19,16 @@ const finalChecks = new WeakMap();
  */
 export function test(name, body, ...needs) {
   const skip = needs.find(Boolean);
-  const report = process.env.PEERCHANNEL_SKIPS;
-  if (skip && report) appendFileSync(report, `${name}: ${skip}\n`);
+  if (skip) reportSkip(name, skip);
   nodeTest(name, { skip, timeout: 2 * TIMEOUT_MS }, async (t) => {
     await body(t);
     for (const check of finalChecks.get(t) ?? []) check();
   });
+}
+
+export function reportSkip(name, reason) {
+  const report = process.env.PEERCHANNEL_SKIPS;
+  if (report) appendFileSync(report, `${name}: ${reason}\n`);
 }
 
 /** Adds a check after a test's body. One that failed in `t.after` would prevent the later cleanups. */
