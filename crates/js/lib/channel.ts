@@ -10,10 +10,12 @@ import {
   check,
   checkOptions,
   integerFrom,
+  recordOf,
   toBytes,
   type Rule,
 } from "./arguments.js";
 import type { Context } from "./context.js";
+import { ClosedError } from "./errors.js";
 import { Received } from "./message.js";
 import { Published } from "./published.js";
 import { Server, type Handler } from "./server.js";
@@ -23,15 +25,11 @@ import type { Abortable, Member, Payload } from "./values.js";
 /** The default timeout of a request, as in the Rust library. */
 const REQUEST_TIMEOUT_MS = 10_000;
 
-const NODE_ID = /^[0-9a-f]{64}$/i;
+const HEADERS = recordOf(TEXT[0], "strings");
 
-const HEADERS: Rule = [
-  (value) =>
-    typeof value === "object" &&
-    value !== null &&
-    !(Symbol.iterator in value) &&
-    Object.values(value).every(TEXT[0]),
-  "a plain object of strings",
+const DUE: Rule = [
+  (value) => (value instanceof Date || MILLIS[0](value)) && Number.isFinite(Number(value)),
+  "a Date, or a finite number of milliseconds, 0 or more",
 ];
 
 const RECIPIENT: Rule = [
@@ -45,10 +43,12 @@ export interface PublishOptions extends Abortable {
   /** Messages with one id in one channel within 10 minutes count once, so the publish is safe to repeat. */
   id?: string;
   headers?: Record<string, string>;
+  /** When consumer groups may start the job: a time, or a delay in milliseconds. Subscribers get it at once. */
+  due?: Date | number;
 }
 
 export interface RequestOptions extends Abortable {
-  /** A member, a node id or a name. Default: any free member that serves the channel. */
+  /** A member, or its name, node id or short id. Default: any free member that serves the channel. */
   to?: Member | string;
   /** In milliseconds. Default: 10 s. */
   timeout?: number;
@@ -72,14 +72,11 @@ export class Channel {
    * another member has it. An aborted publish is sent once or not at all.
    */
   async publish(payload: Payload, options: PublishOptions = {}): Promise<Published> {
-    checkOptions(options, { key: PAYLOAD, id: TEXT, headers: HEADERS, signal: SIGNAL });
-    const { bridge, publishes } = this.#context;
+    checkOptions(options, { key: PAYLOAD, id: TEXT, headers: HEADERS, due: DUE, signal: SIGNAL });
+    const { bridge, isLeaving } = this.#context;
+    if (isLeaving) throw new ClosedError("this node has left the mesh");
     const command = { publish: { ...this.#envelope(options), volatile: false } };
-    const body = toBytes(payload);
-    return new Published(
-      bridge,
-      await publishes.run(() => bridge.send(command, body, options.signal)),
-    );
+    return new Published(bridge, await bridge.send(command, toBytes(payload), options.signal));
   }
 
   /** Sends a small message that may be lost and is never retained, such as a pointer's position. */
@@ -104,17 +101,10 @@ export class Channel {
   /** Sends a request, and returns the reply. */
   async request(payload: Payload, options: RequestOptions = {}): Promise<Received> {
     checkOptions(options, { to: RECIPIENT, timeout: MILLIS, failover: FLAG, signal: SIGNAL });
-    const { failover = true, signal } = options;
-    const body = toBytes(payload);
-    let { timeout = REQUEST_TIMEOUT_MS } = options;
-    let to = typeof options.to === "object" ? options.to.nodeId : options.to;
-    if (to !== undefined && !NODE_ID.test(to)) {
-      const began = performance.now();
-      to = await this.#context.findMember(to, timeout, signal);
-      timeout = Math.max(Math.round(timeout - (performance.now() - began)), 0);
-    }
+    const { failover = true, timeout = REQUEST_TIMEOUT_MS, signal } = options;
+    const to = typeof options.to === "object" ? options.to.nodeId : options.to;
     const command = { request: { channel: this.name, to, failover, timeout } };
-    const reply = await this.#context.bridge.send<string>(command, body, signal);
+    const reply = await this.#context.bridge.send<string>(command, toBytes(payload), signal);
     return new Received(reply.value, reply.payload);
   }
 
@@ -127,7 +117,13 @@ export class Channel {
     return new Server(bridge, id, handler);
   }
 
-  #envelope({ key = "", id, headers = {} }: PublishOptions) {
-    return { channel: this.name, key: [...toBytes(key)], id, headers: Object.entries(headers) };
+  #envelope({ key = "", id, headers = {}, due }: PublishOptions) {
+    return {
+      channel: this.name,
+      key: [...toBytes(key)],
+      id,
+      headers: Object.entries(headers),
+      due: typeof due === "number" ? Date.now() + due : due?.getTime(),
+    };
   }
 }

@@ -1,11 +1,11 @@
 // The packed tarball in a project outside the checkout, and the examples of the manual.
 
 import assert from "node:assert/strict";
-import { execFile } from "node:child_process";
+import { execFile, spawnSync } from "node:child_process";
 import { cpSync, mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after } from "node:test";
+import { after, test } from "node:test";
 import { promisify } from "node:util";
 import * as h from "./harness/index.js";
 
@@ -139,6 +139,56 @@ h.test("a Node.js program joins, keeps its key and its cursor, and exits", async
   await start(saved);
   const { from } = await native.event({ event: "message", payload: "read a,b" });
   await native.event({ event: "message", payload: "read c", from });
+});
+
+/** Runs a program that joins through `native` and goes on with `code`. Returns its `stderr`, and any exit `code`. */
+async function runAndExit(native, code) {
+  const program = `
+      import { join } from "peerchannel";
+      const mesh = await join("kitchen", { open: true, resolver: "${native.url}" });
+      await mesh.waitMembers();
+      const chat = mesh.channel("chat");
+      ${code}
+    `;
+  await install();
+  const options = { cwd: project, timeout: h.TIMEOUT_MS };
+  const ran = promisify(execFile)(process.execPath, [write("exit.js", program)], options);
+  return ran.catch((error) => error);
+}
+
+h.test("a publish that is not awaited survives an uncaught exception", async (t) => {
+  const native = await h.startMember(t);
+  const { code, stderr } = await runAndExit(
+    native,
+    `chat.publish("last"); throw new Error("bug");`,
+  );
+  assert.equal(code, 1);
+  assert.doesNotMatch(stderr, /peerchannel:/);
+  await native.event({ event: "message", payload: "last" });
+  await native.event({ event: "member_down", reason: "left" });
+});
+
+h.test("a publish that fails during an exit is reported", async (t) => {
+  const exit = `chat.publish("x".repeat(2e6)); process.exit(7);`;
+  const { code, stderr } = await runAndExit(await h.startMember(t), exit);
+  assert.equal(code, 7);
+  assert.match(stderr, /before 1 of its messages were committed/);
+});
+
+// The table has its own time limits.
+test("the table of scenarios", async (t) => {
+  if (spawnSync("python3", ["-c", "from typing import Self"]).status !== 0) {
+    h.reportSkip("table of scenarios (js)", "needs Python 3.11");
+    return t.skip();
+  }
+  await install();
+  const actor = join(project, "actor.js");
+  cpSync(join(import.meta.dirname, "harness/table-actor.js"), actor);
+  const table = join(h.PACKAGE, "../../xtask/table/table.py");
+  const args = ["-B", table, process.env.PEERCHANNEL, "js", process.execPath, actor];
+  const ran = promisify(execFile)("python3", args);
+  const { stdout } = await ran.catch((error) => assert.fail(`${error.message}${error.stdout}`));
+  t.diagnostic(stdout);
 });
 
 for (const mode of ["dev", "build"]) {
