@@ -65,7 +65,7 @@ impl Dispatcher {
     }
 
     /// Releases every call, and leaves the mesh within 2 s. Returns the number of messages that neither another
-    /// member nor the node's store is known to have.
+    /// member nor the node's store is known to have. Dropping the future does not stop the leave.
     pub async fn close(&self) -> u64 {
         self.node.release_all();
         let Ok(mesh) = self.node.mesh() else { return 0 };
@@ -76,7 +76,7 @@ impl Dispatcher {
     }
 
     /// Waits up to `limit` until other members have the node's messages, for a process that exits without closing it.
-    /// A node without a neighbor does not wait. Returns whether others may lack some.
+    /// A node without a neighbor does not wait. Returns whether others may lack some. Cancel safe.
     pub async fn flush_at_exit(&self, limit: Duration) -> bool {
         let Ok(mesh) = self.node.mesh() else { return false };
         let limit = if mesh.is_online() { limit } else { Duration::ZERO };

@@ -123,8 +123,8 @@ pub enum Recipients {
 impl FileSender {
     /// Offers a file or folder, waits until the recipients have stored it, and returns those that have.
     ///
-    /// It waits indefinitely for them to appear; add a timeout if needed. The offer stays until the channel's
-    /// [`Downloads`] are dropped, even if the future is dropped.
+    /// It waits indefinitely for them to appear; add a timeout if needed. Dropping the future does not withdraw
+    /// the offer, which stays until the channel's [`Downloads`] are dropped.
     ///
     /// # Errors
     /// [`TransferError::Failed`] or [`TransferError::Closed`].

@@ -363,7 +363,7 @@ impl Subscribed<Incoming> {
         self.begin(start, None, HistoryFilter::default()).await
     }
 
-    /// Shorthand for [`start`](Self::start) with `history.into()`.
+    /// Shorthand for a start with `history.into()`; see [`start`](Self::start).
     ///
     /// # Errors
     /// [`HistoryError`].
@@ -371,7 +371,7 @@ impl Subscribed<Incoming> {
         self.start(history.into()).await
     }
 
-    /// Shorthand for [`start`](Self::start) with [`Start::time`].
+    /// Shorthand for a start with [`Start::time`]; see [`start`](Self::start).
     ///
     /// # Errors
     /// [`HistoryError`].
@@ -379,7 +379,7 @@ impl Subscribed<Incoming> {
         self.start(Start::time(time)).await
     }
 
-    /// Shorthand for [`start`](Self::start) with [`Start::echo`].
+    /// Shorthand for a start with [`Start::echo`]; see [`start`](Self::start).
     ///
     /// # Errors
     /// [`HistoryError`].
@@ -402,7 +402,7 @@ impl Subscribed<Incoming> {
         self.begin(Start::from(history).echo(), grace, HistoryFilter::new(is_wanted)).await
     }
 
-    /// Shorthand for [`start`](Self::start) with `Start::latest().or_resume(cursor)`.
+    /// Shorthand for a start with `Start::latest().or_resume(cursor)`; see [`start`](Self::start).
     ///
     /// # Errors
     /// [`HistoryError`].

@@ -232,7 +232,7 @@ impl<T, C: Codec<T>> TypedSubscription<T, C> {
         Ok(self.subscription.start(start).await?.with_codec())
     }
 
-    /// Shorthand for [`start`](Self::start) with `history.into()`.
+    /// Shorthand for a start with `history.into()`; see [`start`](Self::start).
     ///
     /// # Errors
     /// [`HistoryError`].

@@ -10,11 +10,11 @@ use peerchannel_wire::ChannelName;
 use tokio::sync::OwnedMutexGuard;
 use tokio::task::coop::unconstrained;
 
-type Turn = tokio::sync::Mutex<()>;
+type FairLock = tokio::sync::Mutex<()>;
 
 /// The turn of each channel in which a publish is in progress.
 #[derive(Default)]
-pub(crate) struct Turns(Mutex<BTreeMap<ChannelName, Weak<Turn>>>);
+pub(crate) struct Turns(Mutex<BTreeMap<ChannelName, Weak<FairLock>>>);
 
 impl Turns {
     /// Waits for a channel's turn. Callers get it in the order in which their futures were first polled. Cancel safe.
@@ -35,7 +35,7 @@ impl Turns {
         }
     }
 
-    fn of(&self, channel: &ChannelName) -> Arc<Turn> {
+    fn of(&self, channel: &ChannelName) -> Arc<FairLock> {
         let mut table = self.table();
         if let Some(turn) = table.get(channel).and_then(Weak::upgrade) {
             return turn;
@@ -46,7 +46,7 @@ impl Turns {
         turn
     }
 
-    fn table(&self) -> MutexGuard<'_, BTreeMap<ChannelName, Weak<Turn>>> {
+    fn table(&self) -> MutexGuard<'_, BTreeMap<ChannelName, Weak<FairLock>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
