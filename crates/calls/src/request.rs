@@ -6,7 +6,7 @@ use std::time::Duration;
 use peerchannel::error::{Left, RequestError};
 use peerchannel::request::{IncomingRequest, REQUEST_MAX, Requests};
 use peerchannel::{Bytes, Mesh};
-use peerchannel_runtime::time::{Instant, timeout};
+use peerchannel_runtime::time::Instant;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::Mutex;
@@ -41,15 +41,11 @@ impl Options {
             Some(member) => Some(Lookup::new(member, Some(self.timeout)).node(mesh).await?),
             None => None,
         };
-        // A request right after joining waits for the first member list.
-        timeout(limit.saturating_sub(began.elapsed()), mesh.wait_members())
-            .await
-            .map_err(|_| RequestError::Nobody)??;
         let rest = limit.saturating_sub(began.elapsed());
         let result = if let Some(to) = to {
-            channel.request(to, payload).within(rest).await.map(|body| (to, body))
+            channel.request(to, payload).wait_members().within(rest).await.map(|body| (to, body))
         } else {
-            let request = channel.request_any(payload).within(rest);
+            let request = channel.request_any(payload).wait_members().within(rest);
             let request = if self.failover { request } else { request.no_failover() };
             request.await.map(|reply| (reply.from, reply.body))
         };

@@ -139,16 +139,11 @@ impl Channel {
             let reply = if let Some(to) = to {
                 let began = Instant::now();
                 let from = to.resolve(&shared.joined.mesh, timeout).await?;
-                let rest = reply::find_members(&shared.joined, limit.saturating_sub(began.elapsed())).await?;
-                shared
-                    .channel
-                    .request(from, payload.0)
-                    .within(rest)
-                    .await
-                    .map(|body| reply::Reply { from, body })
+                let rest = limit.saturating_sub(began.elapsed());
+                let request = shared.channel.request(from, payload.0).wait_members().within(rest);
+                request.await.map(|body| reply::Reply { from, body })
             } else {
-                let rest = reply::find_members(&shared.joined, limit).await?;
-                let request = shared.channel.request_any(payload.0).within(rest);
+                let request = shared.channel.request_any(payload.0).wait_members().within(limit);
                 let request = if no_failover { request.no_failover() } else { request };
                 request.await.map(reply::Reply::from)
             };
@@ -164,8 +159,7 @@ impl Channel {
     ) -> PyResult<Pending> {
         let (shared, limit) = (self.0.get()?.clone(), Seconds::or_max(timeout));
         Ok(Pending::spawn(self.0.runtime(), async move {
-            let rest = reply::find_members(&shared.joined, limit).await?;
-            let request = shared.channel.request_all(payload.0).within(rest);
+            let request = shared.channel.request_all(payload.0).wait_members().within(limit);
             Ok(match quorum {
                 Some(Count(quorum)) => request.quorum(quorum).await?,
                 None => request.await?,

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use peerchannel::{Events, Left, Mesh};
+use peerchannel::{Events, Mesh};
 use peerchannel_content::Transfers;
 use tokio::sync::OnceCell;
 
@@ -29,7 +29,6 @@ pub(crate) struct Joined {
     pub(crate) mqtt: mqtt::Slot,
     /// The event subscription that began at the join. The first call of `events` takes it.
     first_events: Mutex<Option<Events>>,
-    members_known: OnceCell<()>,
     is_left: AtomicBool,
     /// The result of `leave`, which concurrent calls share.
     lost: OnceCell<u64>,
@@ -46,7 +45,6 @@ impl Joined {
             queues: Queues::default(),
             mqtt: mqtt::Slot::default(),
             first_events: Mutex::new(Some(mesh.events())),
-            members_known: OnceCell::new(),
             is_left: AtomicBool::new(false),
             lost: OnceCell::new(),
             port: Mutex::new(Some(runtime.ports().add(mesh.local_address()))),
@@ -58,11 +56,6 @@ impl Joined {
     pub(crate) fn events(&self) -> Result<Events, Failure> {
         let first = lock(&self.first_events).take();
         first.map_or_else(|| self.check_not_left().map(|()| self.mesh.events()), Ok)
-    }
-
-    /// Waits for the first member list. Cancel safe.
-    pub(crate) async fn members_known(&self) -> Result<(), Left> {
-        self.members_known.get_or_try_init(async || self.mesh.wait_members().await.map(drop)).await.copied()
     }
 
     /// Fails if the node has left the mesh. Some library calls need this check because they would return an

@@ -6,10 +6,8 @@ use peerchannel::error::DirectFailureReason;
 use peerchannel::{Bytes, NodeId, RequestError};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use tokio::time::{Instant, timeout};
 
 use crate::failure::Failure;
-use crate::joined::Joined;
 use crate::values::{ToPython, dict, value};
 
 /// A copy of the type [`peerchannel::Reply`], needed because only the library can construct that type.
@@ -41,16 +39,8 @@ impl ToPython for peerchannel::Replies {
     }
 }
 
-/// Waits for the first member list, so that a request right after joining works. Returns how much of `limit`
-/// remains.
-pub(crate) async fn find_members(joined: &Joined, limit: Duration) -> Result<Duration, RequestError> {
-    let began = Instant::now();
-    timeout(limit, joined.members_known()).await.map_err(|_| RequestError::Nobody)??;
-    Ok(limit.saturating_sub(began.elapsed()))
-}
-
 /// Converts the error of a request to one member or worker. A timeout reports `limit`, the caller's whole
-/// timeout, and not only the time that remained after [`find_members`].
+/// timeout, and not only the time that remained after the lookup of the member.
 pub(crate) fn failure(error: RequestError, limit: Duration) -> Failure {
     match error {
         RequestError::TimedOut(_) => RequestError::TimedOut(limit).into(),

@@ -147,6 +147,12 @@ impl Host {
         self.core.upgrade().is_some_and(|core| core.request_members())
     }
 
+    /// Waits until a neighbor has sent its member table. Cancel safe.
+    pub(crate) async fn wait_members(&self) -> Result<(), Left> {
+        self.request_members();
+        self.watches.wait_for(|readiness| readiness.members_known).await
+    }
+
     /// Waits briefly for the member table if it was never requested, since any other node would have it by now.
     pub(crate) async fn fetch_members(&self) {
         if self.request_members() && self.is_online() {

@@ -1,8 +1,8 @@
-//! Tests of looking up a member by name.
+//! Tests of looking up a member by name, and of waiting for the member list.
 
 use std::time::Duration;
 
-use peerchannel::error::FindMemberError;
+use peerchannel::error::{FindMemberError, RequestError};
 use tokio::time::{Instant, sleep};
 
 use crate::world::{World, within};
@@ -54,4 +54,23 @@ async fn active_member_is_preferred_to_a_suspended_one_of_its_name() {
     assert_eq!(active.clone().await.unwrap_err().code(), "unknown_member");
     first.resume().await.unwrap();
     assert_eq!(active.within(Duration::from_secs(60)).await.unwrap().node, first.node_id());
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_the_member_list_counts_toward_the_timeout_of_a_request() {
+    let mut world = World::new();
+    let ann = world.behind(None, "ann").await.unwrap();
+    let (channel, limit) = (ann.channel("c"), Duration::from_secs(30));
+    assert!(channel.request_all("x").await.unwrap().failures.is_empty());
+    assert_eq!(channel.request_all("x").wait_members().await.unwrap_err(), RequestError::Nobody);
+
+    let began = Instant::now();
+    let all = tokio::spawn(channel.request_all("x").wait_members().within(limit).into_future());
+    let any = tokio::spawn(channel.request_any("x").wait_members().within(limit).into_future());
+    sleep(limit / 2).await;
+    let bob = world.behind(Some(&ann), "bob").await.unwrap();
+    let _never_read = bob.channel("c").requests();
+    assert_eq!(all.await.unwrap().unwrap().failures, [(bob.node_id(), RequestError::TimedOut(limit))]);
+    assert!(any.await.unwrap().is_err());
+    assert_eq!(began.elapsed().as_secs(), limit.as_secs());
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use peerchannel::error::FindMemberError;
 use peerchannel::{MemberInfo, Mesh, NodeId, Replies, Reply, RequestError};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::command::{OutgoingRequest, Recipients};
 use crate::args::duration_text;
@@ -56,8 +56,7 @@ async fn exchange(
             (from, body)
         }
         Recipients::All { quorum } => {
-            timeout(within, mesh.wait_members()).await.map_err(|_| RequestError::Nobody)??;
-            let request = channel.request_all(payload).within(remaining());
+            let request = channel.request_all(payload).wait_members().within(within);
             let replies = match quorum {
                 Some(quorum) => request.quorum(quorum),
                 None => request,

@@ -48,8 +48,7 @@ impl Mesh {
     /// # Ok(()) }
     /// ```
     pub async fn wait_members(&self) -> Result<Vec<MemberInfo>, Left> {
-        self.driver.host().request_members();
-        self.driver.host().watches().wait_for(|readiness| readiness.members_known).await?;
+        self.driver.host().wait_members().await?;
         self.members().await
     }
 

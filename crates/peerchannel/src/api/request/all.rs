@@ -79,6 +79,22 @@ impl<T> RequestAll<T> {
         self.quorum = Some(quorum);
         self
     }
+
+    /// First waits until a neighbor has sent its member list, which a node lacks right after joining. The wait counts
+    /// toward the timeout, and then fails with [`RequestError::Nobody`]. Default: no such wait, so the request goes to
+    /// the members that are known at once, which may be none.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob, responder)]
+    /// let outcome = ann.channel("clock").request_all("time?").wait_members().await?;
+    /// assert_eq!(outcome.replies.len(), 1);
+    /// # Ok(()) }
+    /// ```
+    pub const fn wait_members(mut self) -> Self {
+        self.spec.waits_for_members = true;
+        self
+    }
 }
 
 impl<T: Send + 'static> IntoFuture for RequestAll<T> {
@@ -91,12 +107,13 @@ impl<T: Send + 'static> IntoFuture for RequestAll<T> {
 }
 
 async fn gather<T: Send + 'static>(
-    spec: RequestSpec<T>,
+    mut spec: RequestSpec<T>,
     quorum: Option<usize>,
 ) -> Result<Replies<T>, RequestError> {
+    spec.wait_members().await?;
     let within = spec.within;
     // Unlike adding to an `Instant`, `sleep` cannot overflow.
-    let mut deadline = std::pin::pin!(sleep(within));
+    let mut deadline = std::pin::pin!(sleep(spec.remaining()));
     let mut candidates = candidates(spec.channel.driver()).await?;
     let mut gathered = Replies { replies: Vec::new(), failures: Vec::new() };
     let mut in_flight = InFlight { spec, tasks: JoinSet::new() };

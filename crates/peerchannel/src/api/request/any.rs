@@ -88,6 +88,13 @@ impl<T> RequestAny<T> {
         self
     }
 
+    /// First waits for the member list; see [`RequestAll::wait_members`](super::RequestAll::wait_members).
+    /// Default: no such wait.
+    pub const fn wait_members(mut self) -> Self {
+        self.spec.waits_for_members = true;
+        self
+    }
+
     /// Sends the request like `.await`, but also names the worker if the request fails. Dropping the future
     /// cancels the request.
     ///
@@ -103,8 +110,9 @@ impl<T> RequestAny<T> {
     /// assert_eq!(outcome.worker, Some(bob.node_id()));
     /// # Ok(()) }
     /// ```
-    pub async fn outcome(self) -> Outcome<T> {
-        let Outcome { worker, result } = match self.spec.check() {
+    pub async fn outcome(mut self) -> Outcome<T> {
+        let waited = self.spec.wait_members().await;
+        let Outcome { worker, result } = match waited.and_then(|()| self.spec.check()) {
             Ok(channel) => self.send(channel).await,
             Err(error) => Outcome { worker: None, result: Err(error) },
         };
@@ -118,7 +126,7 @@ impl<T> RequestAny<T> {
         let AnyStage { connecting, sent, lost } = progress;
         let worker = sent.or(lost.as_ref().map(|(worker, _)| *worker));
         // A request that gets a worker just before its timeout has failed for lack of one, not of a session.
-        let is_connection_slow = connecting.is_some_and(|since| since.elapsed() >= self.spec.within / 2);
+        let is_connection_slow = connecting.is_some_and(|since| since.elapsed() >= self.spec.remaining() / 2);
         let result = ended.unwrap_or_else(|interruption| {
             Err(match (sent, lost) {
                 (Some(_), _) => interruption.after_sending(),

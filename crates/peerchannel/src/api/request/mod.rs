@@ -14,7 +14,7 @@ mod one;
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerchannel_runtime::time::sleep;
+use peerchannel_runtime::time::{Instant, sleep, timeout};
 use peerchannel_wire::{ChannelName, NodeId};
 
 use super::channel::Channel;
@@ -51,19 +51,29 @@ pub(crate) struct RequestSpec<T> {
     payload: Bytes,
     decode: Decoder<T>,
     within: Duration,
+    waits_for_members: bool,
+    /// The part of the timeout that the wait for the member list has used.
+    waited: Duration,
 }
 
 impl RequestSpec<Bytes> {
     pub(crate) fn new(channel: Channel, payload: Bytes) -> Self {
-        Self { channel, payload, decode: Ok, within: DEFAULT_TIMEOUT }
+        Self {
+            channel,
+            payload,
+            decode: Ok,
+            within: DEFAULT_TIMEOUT,
+            waits_for_members: false,
+            waited: Duration::ZERO,
+        }
     }
 }
 
 impl<T> RequestSpec<T> {
     /// Replaces the decoder of replies.
     pub(crate) fn with_decoder<U>(self, decode: Decoder<U>) -> RequestSpec<U> {
-        let Self { channel, payload, within, .. } = self;
-        RequestSpec { channel, payload, decode, within }
+        let Self { channel, payload, within, waits_for_members, waited, .. } = self;
+        RequestSpec { channel, payload, decode, within, waits_for_members, waited }
     }
 
     /// Returns the channel's name if the request is valid.
@@ -76,6 +86,21 @@ impl<T> RequestSpec<T> {
         Ok(channel)
     }
 
+    /// Waits for the first member list, if the caller has asked for that. Only the first call waits.
+    async fn wait_members(&mut self) -> Result<(), RequestError> {
+        if std::mem::take(&mut self.waits_for_members) {
+            let began = Instant::now();
+            let known = self.channel.driver().host().wait_members();
+            timeout(self.within, known).await.map_err(|_| RequestError::Nobody)??;
+            self.waited = began.elapsed();
+        }
+        Ok(())
+    }
+
+    const fn remaining(&self) -> Duration {
+        self.within.saturating_sub(self.waited)
+    }
+
     /// Runs the request until it ends, this node has left the mesh, or the timeout expires.
     async fn until_timeout(
         &self,
@@ -85,7 +110,7 @@ impl<T> RequestSpec<T> {
             biased;
             result = request => Ok(result),
             () = self.channel.driver().stopped() => Err(Interruption::Left),
-            () = sleep(self.within) => Err(Interruption::Timeout(self.within)),
+            () = sleep(self.remaining()) => Err(Interruption::Timeout(self.within)),
         }
     }
 

@@ -77,7 +77,15 @@ impl<T> Request<T> {
         self
     }
 
-    pub(super) async fn send(self) -> Result<T, RequestError> {
+    /// First waits for the member list; see [`RequestAll::wait_members`](super::RequestAll::wait_members).
+    /// Default: no such wait.
+    pub const fn wait_members(mut self) -> Self {
+        self.spec.waits_for_members = true;
+        self
+    }
+
+    pub(super) async fn send(mut self) -> Result<T, RequestError> {
+        self.spec.wait_members().await?;
         let channel = self.spec.check()?;
         let mut progress = OneStage::default();
         let interruption = match self.spec.until_timeout(self.retry(channel, &mut progress)).await {
