@@ -22,6 +22,8 @@ pub(crate) enum Command {
     Join(Box<join::Options>),
     Leave(Millis),
     Flush,
+    #[cfg(not(target_family = "wasm"))]
+    FlushAtExit(Millis),
     Refresh,
     Members,
     WaitMembers,
@@ -81,6 +83,8 @@ impl Command {
             Self::Join(options) => Box::pin(options.join(node)).await?,
             Self::Leave(timeout) => done(Box::pin(mesh()?.flush_and_leave(timeout.into())).await?),
             Self::Flush => done(Box::pin(mesh()?.flush()).await?),
+            #[cfg(not(target_family = "wasm"))]
+            Self::FlushAtExit(limit) => json!(Box::pin(node.flush_at_exit(limit.into())).await),
             Self::Refresh => done(mesh()?.refresh().await?),
             Self::Members => mesh()?.members().await?.iter().map(values::member).collect(),
             Self::WaitMembers => mesh()?.wait_members().await?.iter().map(values::member).collect(),

@@ -4,9 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel::Bytes;
-use peerchannel::error::FlushError;
 use peerchannel::resolver::BoxFuture;
-use peerchannel_runtime::time::timeout;
 
 use crate::command::Command;
 use crate::failure::Failure;
@@ -76,11 +74,10 @@ impl Dispatcher {
     }
 
     /// Waits up to `limit` until other members have the node's messages, for a process that exits without closing it.
-    /// A node without a neighbor does not wait. Returns whether others may lack some. Cancel safe.
+    /// A node without a neighbor does not wait. Returns whether the caller should warn that others may lack some;
+    /// after that, further calls neither wait nor ask for a warning. Cancel safe.
     pub async fn flush_at_exit(&self, limit: Duration) -> bool {
-        let Ok(mesh) = self.node.mesh() else { return false };
-        let limit = if mesh.is_online() { limit } else { Duration::ZERO };
-        !matches!(timeout(limit, mesh.flush()).await, Ok(Ok(()) | Err(FlushError::Left(_))))
+        self.node.flush_at_exit(limit).await
     }
 }
 

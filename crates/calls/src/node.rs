@@ -2,11 +2,15 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
 use peerchannel::Mesh;
+use peerchannel::error::FlushError;
 #[cfg(not(target_family = "wasm"))]
 use peerchannel_content::Transfers;
+use peerchannel_runtime::time::timeout;
 use tokio::sync::oneshot;
 
 use crate::failure::Failure;
@@ -21,6 +25,7 @@ pub(crate) struct Node {
     #[cfg(not(target_family = "wasm"))]
     transfers: OnceLock<Transfers>,
     slots: Mutex<BTreeMap<Id, Slot>>,
+    has_failed_at_exit: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -45,6 +50,19 @@ impl Node {
     pub(crate) fn transfers(&self) -> Result<&Transfers, Failure> {
         let mesh = self.mesh()?;
         Ok(self.transfers.get_or_init(|| Transfers::new(mesh)))
+    }
+
+    /// See [`Dispatcher::flush_at_exit`](crate::Dispatcher::flush_at_exit).
+    pub(crate) async fn flush_at_exit(&self, limit: Duration) -> bool {
+        let Ok(mesh) = self.mesh() else { return false };
+        if self.has_failed_at_exit.load(Ordering::Relaxed) {
+            return false;
+        }
+        let limit = if mesh.is_online() { limit } else { Duration::ZERO };
+        match timeout(limit, mesh.flush()).await {
+            Ok(Ok(()) | Err(FlushError::Left(_))) => false,
+            _ => !self.has_failed_at_exit.swap(true, Ordering::Relaxed),
+        }
     }
 
     /// Adds a running call. The result completes when the call is released.

@@ -9,7 +9,7 @@ use peerchannel::{Bytes, Mesh};
 use peerchannel_runtime::time::Instant;
 use serde::Deserialize;
 use serde_json::json;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 
 use crate::failure::Failure;
 use crate::member::Lookup;
@@ -57,18 +57,33 @@ impl Options {
     }
 }
 
+/// The requests of a channel. Dropping it ends the waits for them.
+pub(crate) struct Server {
+    requests: Arc<Mutex<Requests>>,
+    exists: watch::Sender<()>,
+}
+
 /// Makes the requests of a channel the call's object.
 pub(crate) fn serve(mesh: &Mesh, channel: &str, concurrency: usize) -> Result<Reply, Failure> {
     let channel = mesh.try_channel(channel).map_err(Failure::invalid)?;
     if concurrency == 0 {
         return Err(Failure::invalid("the concurrency must be at least 1"));
     }
-    Ok(Reply::of_object(Mutex::new(channel.requests().concurrency(concurrency))))
+    let requests = Arc::new(Mutex::new(channel.requests().concurrency(concurrency)));
+    Ok(Reply::of_object(Server { requests, exists: watch::Sender::new(()) }))
 }
 
 /// Waits for a request, which becomes the call's object.
-pub(crate) async fn accept(server: Arc<Mutex<Requests>>) -> Result<Reply, Failure> {
-    let request = server.lock().await.next().await.ok_or(Left)?;
+///
+/// It fails once the server is released, so a host can stop without releasing a request that has just arrived.
+pub(crate) async fn accept(server: Arc<Server>) -> Result<Reply, Failure> {
+    let (requests, mut exists) = (server.requests.clone(), server.exists.subscribe());
+    drop(server);
+    let request = tokio::select! {
+        biased;
+        _ = exists.changed() => return Err(Failure::new("ClosedError", "it is closed")),
+        request = async { requests.lock().await.next().await } => request.ok_or(Left)?,
+    };
     let json = json!({ "sender": request.from.to_string(), "senderName": request.name.as_str() }).to_string();
     Ok(Reply::new(json, request.payload.clone()).with_object(Mutex::new(Some(request))))
 }

@@ -2,7 +2,6 @@
 
 import { toBytes } from "./arguments.js";
 import type { Bridge, Result } from "./bridge.js";
-import { ClosedError } from "./errors.js";
 import { IncomingRequest } from "./message.js";
 import type { Payload } from "./values.js";
 
@@ -14,25 +13,27 @@ type Accepted = Result<{ sender: string; senderName: string }>;
 export class Server {
   #bridge: Bridge;
   #handler: Handler;
-  #closing = new AbortController();
+  #id: number;
 
   /** @internal */
   constructor(bridge: Bridge, id: number, handler: Handler) {
     this.#bridge = bridge;
     this.#handler = handler;
+    this.#id = id;
     // The loop ends when the server is closed or the node is gone, which `Mesh.closed` reports.
     this.#accept(id).catch(() => bridge.release(id));
   }
 
   /** Takes no more requests. Running handlers still reply. */
   close(): void {
-    this.#closing.abort(new ClosedError("the server is closed"));
+    // That ends the wait for a request. Canceling it instead would fail one that has just arrived.
+    this.#bridge.release(this.#id);
   }
 
   /** The module yields no more than `concurrency` unanswered requests. */
   async #accept(id: number): Promise<never> {
     for (;;) {
-      const accepted: Accepted = await this.#bridge.call({ accept: id }, this.#closing.signal);
+      const accepted: Accepted = await this.#bridge.call({ accept: id });
       this.#answer(accepted).catch(() => this.#bridge.release(accepted.id));
     }
   }
