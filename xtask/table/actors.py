@@ -99,7 +99,7 @@ class Program(Actor):
             return f"exit status {status}"
         if self._process.lines[-1] == LACKS:
             return LACKS
-        has_warned = re.search("commit|confirm|acknowledg", self._process.stderr())
+        has_warned = re.search("commit|confirm|acknowledg|not have reached", self._process.stderr())
         return "reported" if has_warned else "silent"
 
     def _ask(self, *words: object) -> str:

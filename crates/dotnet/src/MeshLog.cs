@@ -34,6 +34,9 @@ public static class MeshLog
 {
     private const string Category = "peerchannel_dotnet";
 
+    /// <summary>How long the handler has for its last records. It may be waiting for the thread that exits.</summary>
+    internal static readonly TimeSpan ExitTimeout = TimeSpan.FromSeconds(2);
+
     /// <summary>The library has only a pointer to this, which does not keep it alive.</summary>
     private static readonly NativeMethods.LogCallback Callback = (_, level, target, message) =>
         Write(sink, (MeshLogLevel)level, ReadUtf8(target), ReadUtf8(message));
@@ -78,7 +81,7 @@ public static class MeshLog
         Write(null, MeshLogLevel.Warning, Category, text);
         if (sink is { } current)
         {
-            Write(current, MeshLogLevel.Warning, Category, text);
+            _ = Task.Run(() => Write(current, MeshLogLevel.Warning, Category, text)).Wait(ExitTimeout);
         }
     }
 

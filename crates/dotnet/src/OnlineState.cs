@@ -22,7 +22,7 @@ internal sealed class OnlineState
         }
     }
 
-    /// <summary>Notes that a member has refused the node's credential, which fails the waits until another admits it.</summary>
+    /// <summary>Notes that a member has refused the node's credential, which fails the current or next wait unless another admits it.</summary>
     public void Refuse(MeshEventArgs refusal)
     {
         Period period = current;
@@ -38,15 +38,17 @@ internal sealed class OnlineState
     public async Task WaitAsync(CancellationToken cancellationToken)
     {
         Period period = current;
+        TaskCompletionSource<MeshEventArgs> refusal = period.Refusal;
         var cancelled = new TaskCompletionSource<bool>(TaskCreationOptions.RunContinuationsAsynchronously);
         using (cancellationToken.Register(() => cancelled.TrySetCanceled(cancellationToken)))
         {
-            Task first = await Task.WhenAny(period.Ended.Task, period.Refusal.Task, cancelled.Task).ConfigureAwait(false);
+            Task first = await Task.WhenAny(period.Ended.Task, refusal.Task, cancelled.Task).ConfigureAwait(false);
             await first.ConfigureAwait(false);
         }
         if (!period.Ended.Task.IsCompleted)
         {
-            throw new JoinException(period.Refusal.Task.Result.Description, period.Refusal.Task.Result.Reason!);
+            period.Forget(refusal);
+            throw new JoinException(refusal.Task.Result.Description, refusal.Task.Result.Reason!);
         }
         if (!period.Ended.Task.Result)
         {
@@ -57,9 +59,15 @@ internal sealed class OnlineState
     /// <summary>One time without a neighbor.</summary>
     private sealed class Period
     {
+        private TaskCompletionSource<MeshEventArgs> refusal = new(TaskCreationOptions.RunContinuationsAsynchronously);
+
         /// <summary>Completes with true when the node is online, and with false when it has left.</summary>
         public TaskCompletionSource<bool> Ended { get; } = new(TaskCreationOptions.RunContinuationsAsynchronously);
 
-        public TaskCompletionSource<MeshEventArgs> Refusal { get; } = new(TaskCreationOptions.RunContinuationsAsynchronously);
+        public TaskCompletionSource<MeshEventArgs> Refusal => Volatile.Read(ref refusal);
+
+        /// <summary>Lets later waits go on, since the member that refused may be the one with the wrong credential.</summary>
+        public void Forget(TaskCompletionSource<MeshEventArgs> reported) =>
+            Interlocked.CompareExchange(ref refusal, new(TaskCreationOptions.RunContinuationsAsynchronously), reported);
     }
 }

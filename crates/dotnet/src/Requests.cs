@@ -56,9 +56,10 @@ internal static class Server
         try
         {
             await server.Node.WaitAsync(server, [], cancellationToken).ConfigureAwait(false);
+            using CancellationTokenRegistration stop = cancellationToken.Register(server.Dispose);
             while (!cancellationToken.IsCancellationRequested)
             {
-                (Call call, Reply reply) = await AcceptAsync(server, cancellationToken).ConfigureAwait(false);
+                (Call call, Reply reply) = await AcceptAsync(server).ConfigureAwait(false);
                 var request = new MemberMessage(((JsonObject)reply.Value!).Text("sender"), reply.Payload);
                 running.RemoveAll(task => task.IsCompleted);
                 running.Add(Task.Run(() => AnswerAsync(call, () => handler(request, overdue.Token)), CancellationToken.None));
@@ -76,16 +77,13 @@ internal static class Server
         }
     }
 
-    /// <summary>Returns a request that has arrived while the wait was being canceled, because releasing it would fail it.</summary>
-    private static async Task<(Call Call, Reply Reply)> AcceptAsync(Call server, CancellationToken cancellationToken)
+    /// <summary>It ends when the server is released. Canceling it instead would fail a request that has just arrived.</summary>
+    private static async Task<(Call Call, Reply Reply)> AcceptAsync(Call server)
     {
         Call accept = server.Node.Start("accept", server.Id);
-        Task<Reply> waiting = server.Node.WaitAsync(accept, [], cancellationToken);
-        await Task.WhenAny(waiting).ConfigureAwait(false);
         try
         {
-            Reply? late = waiting.IsCanceled ? server.Node.TryRead(accept, []) : null;
-            return (accept, late ?? await waiting.ConfigureAwait(false));
+            return (accept, await server.Node.WaitAsync(accept, [], CancellationToken.None).ConfigureAwait(false));
         }
         catch
         {

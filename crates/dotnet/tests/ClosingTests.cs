@@ -49,7 +49,8 @@ internal static class ClosingTests
     {
         using Process publisher = Child.StartSelf($"{PlainExitMode} none");
         Check.That((await publisher.StandardOutput.ReadToEndAsync()).Contains("may not have reached"), "the handler gets the report");
-        Check.That((await publisher.StandardError.ReadToEndAsync()).Contains("may not have reached"), "stderr gets it too");
+        string[] warnings = (await publisher.StandardError.ReadToEndAsync()).Trim().Split('\n');
+        Check.That(warnings.Length == 1 && warnings[0].Contains("may not have reached"), "stderr gets it too, once");
         publisher.WaitForExit();
         Check.Equal(publisher.ExitCode, 0);
     }
@@ -129,7 +130,12 @@ internal static class ClosingTests
 
     internal static async Task PublishAndExitAsync(string resolver)
     {
-        MeshLog.SetHandler((_, _, message) => Console.WriteLine(message));
+        MeshLog.SetHandler((_, _, message) =>
+        {
+            Console.WriteLine(message);
+            // Like a handler that needs the thread that is exiting.
+            Thread.Sleep(Timeout.Infinite);
+        });
         Mesh mesh = await Mesh.JoinAsync("test", new MeshOptions { Open = true, Listen = "127.0.0.1:0", Resolvers = { resolver } });
         if (resolver != "none")
         {

@@ -186,6 +186,8 @@ internal static class MeshTests
         Secure(wrong, "maple window quartz ribbon falcon drum");
         Mesh eve = scene.Own(await Mesh.JoinAsync("test", wrong));
         Check.Equal((await Check.ThrowsAsync<JoinException>(() => eve.WaitOnlineAsync())).Code, "credential");
+        Task again = eve.WaitOnlineAsync();
+        Check.That(!again.IsCompleted, "one refusal fails one wait");
         eve.Dispose();
 
         string ticket = await ann.AdmitByTicketAsync(TimeSpan.FromHours(1));

@@ -85,6 +85,37 @@ internal static class NodeTests
         Check.That(await errors.NextAsync() is ArgumentException, "that is once, and the filter's exception is reported");
     }
 
+    public static async Task FilterSeesTheArgumentsThatTheInstanceWouldGet(Scene scene)
+    {
+        Mesh seed = await scene.JoinAsync("seed");
+        var notes = new Notes();
+        ((IClientChannel)await OpenAsync(scene, notes, scene.Options("ann"))).GetProperty<PeerNode>().MessagePropagationFilter = new ByText();
+        string[] bodies = ["<text>Local</text><text>Remote</text>", "<text>Local</text><z part='text'>Remote</z>", "<text>LocalAndRemote</text>"];
+        foreach (string body in bodies)
+        {
+            await seed.Channel("notes").PublishAsync($"<Put xmlns='http://tempuri.org/' action='http://tempuri.org/IText/Put'>{body}</Put>");
+        }
+        Check.Equal(await notes.Calls.NextAsync(), "LocalAndRemote");
+    }
+
+    public static async Task ChannelThatAnOperationOpensDoesNotKeepItsCaller(Scene scene)
+    {
+        Mesh seed = await scene.JoinAsync("seed");
+        var callers = new Inbox<string?>();
+        var notes = new Notes();
+        notes.OnCall = () =>
+        {
+            PeerChannelFactory<IText> inner = scene.Own(new PeerChannelFactory<IText>(new Notes(), Address + "/inner", scene.Options("ann")));
+            inner.Error += (_, _) => callers.Add(PeerCall.Current?.Sender);
+            inner.OpenChannel();
+        };
+        await OpenAsync(scene, notes, scene.Options("ann"));
+        await seed.Channel("notes").PublishAsync("<Put xmlns='http://tempuri.org/'><text>open</text></Put>");
+        await notes.Calls.NextAsync();
+        await seed.Channel("notes/inner").PublishAsync("no call");
+        Check.Equal(await callers.NextAsync(), null);
+    }
+
     public static async Task CallersNameIsVerifiedOnlyWithCertificates(Scene scene)
     {
         string folder = Path.Combine(scene.Folder, "ca");
@@ -140,8 +171,11 @@ internal static class NodeTests
 
         public Inbox<string?> Names { get; } = new();
 
+        public Action? OnCall { get; set; }
+
         public void Put(string text)
         {
+            OnCall?.Invoke();
 #if !NET
             ServiceSecurityContext context = ServiceSecurityContext.Current!;
             Check.Equal(context.AuthorizationContext.ClaimSets.SingleOrDefault()?.Single().Resource, PeerCall.VerifiedName);

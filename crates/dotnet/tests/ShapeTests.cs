@@ -101,6 +101,23 @@ internal static class ShapeTests
         }
     }
 
+    public static async Task InstanceThatIsHostedForSeveralContractsGetsEachCallOnce(Scene scene)
+    {
+        const string Root = "net.p2p://test";
+        var notes = new Notes();
+        Open<IMore>(scene, notes, Root);
+        Open<IText>(scene, notes, Root);
+        IText[] senders = [Sender<IMost>(scene, Root), Sender<IMore>(scene, Root), Sender<IText>(scene, Root)];
+        // All that a host of release 0.4.0 reads for the base contract.
+        using Subscription released = await ((IClientChannel)senders[0]).GetProperty<Mesh>().Channel("IText").SubscribeAsync();
+        for (int round = 0; round < 4 * senders.Length; round++)
+        {
+            senders[round % senders.Length].Put($"{round}");
+            Check.Equal(await notes.Calls.NextAsync(), $"{round}");
+        }
+        Check.That(((MeshMessage)(await released.ReadAsync())!).Text.Contains(">2<"), "the base's channel has no copies");
+    }
+
     public static async Task InstanceWithoutEchoGetsOnlyOthersCallsAndKnowsTheirSender(Scene scene)
     {
         Mesh seed = await scene.JoinAsync("seed");

@@ -4,9 +4,6 @@ namespace PeerChannel.Interop;
 /// <remarks>The library does the same only on Unix, and only after the runtime has stopped calling the log's handler.</remarks>
 internal sealed class ExitFlush(Node node)
 {
-    /// <summary>Enough for the library to answer that a node without a neighbor has nothing to send (a guess).</summary>
-    private static readonly TimeSpan OfflineLimit = TimeSpan.FromMilliseconds(100);
-
     private volatile bool hasWarned;
 
     /// <summary>How long it waits if the node has a neighbor. The default is the library's.</summary>
@@ -24,31 +21,23 @@ internal sealed class ExitFlush(Node node)
         {
             return;
         }
-        if ((!await FlushAsync().ConfigureAwait(false) && !HasOutbox) || IsLossKnown())
+        if ((await MayLoseMessagesAsync().ConfigureAwait(false) && !HasOutbox) || IsLossKnown())
         {
             hasWarned = true;
             MeshLog.WarnAtExit("the process exits, and its last messages may not have reached another member");
         }
     }
 
-    private async Task<bool> FlushAsync()
+    private async Task<bool> MayLoseMessagesAsync()
     {
         try
         {
-            Reply status = await node.RunAsync("status", null, null, CancellationToken.None).ConfigureAwait(false);
-            using var deadline = new CancellationTokenSource();
-            Task flushed = node.RunAsync("flush", null, null, deadline.Token);
-            deadline.CancelAfter(((JsonObject)status.Value!).Flag("online") ? Limit : OfflineLimit);
-            await flushed.ConfigureAwait(false);
-            return true;
+            Reply reply = await node.RunAsync("flushAtExit", Limit, null, CancellationToken.None).ConfigureAwait(false);
+            return reply.Value is true;
         }
         catch (MeshClosedException)
         {
-            // It has not joined, or leaving has reported any loss.
-            return true;
-        }
-        catch (Exception error) when (error is MeshException or OperationCanceledException)
-        {
+            // Closing has reported any loss.
             return false;
         }
     }

@@ -3,9 +3,6 @@ namespace PeerChannel.Interop;
 /// <summary>What happens to the open nodes and to the log when the process exits, or its application domain is unloaded.</summary>
 internal static class Shutdown
 {
-    /// <summary>How long the log's handler has for its last records. It may be waiting for the thread that exits.</summary>
-    private static readonly TimeSpan LogTimeout = TimeSpan.FromSeconds(2);
-
     private static readonly HashSet<Node> Open = [];
     private static int isWatching;
 
@@ -44,7 +41,7 @@ internal static class Shutdown
     private static void OnProcessExit(object? sender, EventArgs arguments)
     {
         FlushAll();
-        _ = Task.Run(MeshLog.Detach).Wait(LogTimeout);
+        _ = Task.Run(MeshLog.Detach).Wait(MeshLog.ExitTimeout);
     }
 
 #if !NET

@@ -62,12 +62,12 @@ internal sealed class Contract
     /// <summary>The names of the contract and of those that it extends.</summary>
     public IEnumerable<string> Names => contracts.Select(contract => NameOf(contract).Name).Distinct();
 
-    /// <summary>Returns <see cref="Name"/>, and the names of the other contracts that have an operation, each before its bases.</summary>
-    public IEnumerable<string> NamesWith(Operation operation) => contracts
+    /// <summary>Returns the names of the extended contracts that have an operation, each before its bases.</summary>
+    public IEnumerable<string> BasesWith(Operation operation) => contracts
         .Where(operation.Method.DeclaringType!.IsAssignableFrom)
         .OrderByDescending(contract => contract.GetInterfaces().Length)
         .Select(contract => NameOf(contract).Name)
-        .Prepend(Name)
+        .Where(name => name != Name)
         .Distinct();
 
     public Operation? FindSent(MethodInfo method) => sent.TryGetValue(method, out Operation? operation) ? operation : null;

@@ -87,6 +87,7 @@ internal sealed class ContractChannel
             state = State.Closing;
         }
         Raise("Closing");
+        shared?.Hosts.Remove(binding);
         // First, because the calls may be waiting for an instance that has stopped reading.
         CloseSubscriptions();
         bool isFlushed = sender is not { HasSent: true } || shared!.FlushAsync(ForTimer(timeout)).GetAwaiter().GetResult();
@@ -97,7 +98,7 @@ internal sealed class ContractChannel
         if (!isFlushed || !isConfirmed)
         {
             binding.Report(new MeshException(
-                $"the last calls in {binding.Route.Channels[0]} may not have reached another member, because none was connected or answered", "nobody"));
+                $"the last calls in {binding.Route.Own} may not have reached another member, because none was connected or answered", "nobody"));
         }
         Raise("Closed");
     }
@@ -132,6 +133,7 @@ internal sealed class ContractChannel
             throw;
         }
         shared = joined;
+        joined.Hosts.Add(binding);
         sender = new CallSender(binding, joined);
         state = State.Opened;
         node.Follow(joined, context);

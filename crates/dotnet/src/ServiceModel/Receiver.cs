@@ -9,11 +9,14 @@ internal sealed class Receiver(Binding binding, object instance)
     /// <summary>The end of the latest call, for which the next waits, even if it is from another channel.</summary>
     private Task previous = Task.CompletedTask;
 
+    public object Instance => instance;
+
     /// <param name="subscription">Disposing it ends this task.</param>
     /// <param name="shared">Its node.</param>
     /// <param name="context">The context that opened the channel, such as that of a UI thread.</param>
     public async Task RunAsync(Subscription subscription, SharedMesh shared, SynchronizationContext? context)
     {
+        PeerCall.Clear();
         Type type = instance.GetType();
         Attribute? behavior = Attributes.Find(type, "CallbackBehavior") ?? Attributes.Find(type, "ServiceBehavior");
         if (behavior?.Property("UseSynchronizationContext") is false)
@@ -29,12 +32,12 @@ internal sealed class Receiver(Binding binding, object instance)
             }
             try
             {
-                if (Decode(message) is not (Operation operation, object?[] arguments))
+                if (Decode(message, shared) is not (Operation operation, object?[] arguments))
                 {
                     continue;
                 }
                 // The filter has decided about this node's own calls when they were made.
-                if (message.IsOwn || shared.Filter?.Admits(binding, operation, message.Payload) is not false)
+                if (message.IsOwn || shared.Filter is not { } filter || Admits(filter, operation, message))
                 {
                     Task? Invoke() => operation.Method.Invoke(instance, arguments) as Task;
                     await InvokeInTurnAsync(context, () => PeerCall.Run(message, binding.HasVerifiedNames, Invoke)).ConfigureAwait(false);
@@ -47,8 +50,8 @@ internal sealed class Receiver(Binding binding, object instance)
         }
     }
 
-    /// <summary>Returns null for an own call that the instance must not get, or if another channel has the same call.</summary>
-    private (Operation, object?[])? Decode(MeshMessage message)
+    /// <summary>Returns null for an own call that the instance must not get, or if it gets the call in another way.</summary>
+    private (Operation, object?[])? Decode(MeshMessage message, SharedMesh shared)
     {
         if (message.IsOwn && !binding.TakesOwnCalls)
         {
@@ -58,7 +61,7 @@ internal sealed class Receiver(Binding binding, object instance)
         {
             using XmlDictionaryReader reader = binding.Quotas.OpenReader(message.Payload);
             var header = CallHeader.Read(reader);
-            if ((message.IsOwn && !header.IsEchoed) || binding.Route.IsCopy(header, message.Channel))
+            if ((message.IsOwn && !header.IsEchoed) || !binding.Route.Takes(header, message.Channel, shared.Hosts.RoutesOf(instance)))
             {
                 return null;
             }
@@ -70,6 +73,16 @@ internal sealed class Receiver(Binding binding, object instance)
             throw new InvalidDataException(
                 $"a message from {message.SenderName} ({message.Sender}) in {message.Channel} was dropped: {error.Message}", error);
         }
+    }
+
+    /// <summary>Shows the filter the call as it was decoded, because repeated or renamed elements could hide an argument from it.</summary>
+    private bool Admits(CallFilter filter, Operation operation, MeshMessage message)
+    {
+        // The instance's arguments will not do, because writing a stream consumes it.
+        using XmlDictionaryReader reader = binding.Quotas.OpenReader(message.Payload);
+        object?[] arguments = operation.Deserialize(reader, CallHeader.Read(reader), message.HopsLeft);
+        byte[] xml = operation.Serialize(arguments, []).Xml;
+        return PeerCall.Run(message, binding.HasVerifiedNames, () => filter.Admits(binding, operation, xml));
     }
 
     private async Task InvokeInTurnAsync(SynchronizationContext? context, Func<Task?> invoke)

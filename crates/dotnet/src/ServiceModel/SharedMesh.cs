@@ -32,6 +32,8 @@ internal sealed class SharedMesh
 
     public Mesh Mesh { get; }
 
+    public Hosts Hosts { get; } = new();
+
     /// <summary>The propagation filter of all its channels.</summary>
     public CallFilter? Filter { get; set; }
 
