@@ -59,7 +59,7 @@ impl Node {
     /// leave.
     fn is_ready_to_disconnect(&self) -> bool {
         self.publish.all_committed()
-            && !self.publish.unacknowledged(&self.links).any(|tail| tail.is_awaited)
+            && !self.publish.awaits_tail(&self.links)
             && !self.publish.awaits_second_copy(&self.cx, &self.links, &self.broadcast)
             && !self.cx.jobs.is_signing_aside()
             && !self.leave_needs_link

@@ -163,6 +163,11 @@ impl Node {
             if matches!(closed.loss, NeighborLoss::Lost(_)) {
                 self.overlay.keep_as_candidate(&mut overlay_env!(self), now, id);
             }
+            if closed.loss != NeighborLoss::Disconnected(DisconnectReason::LeavingMesh)
+                && let Some(link) = self.links.get(id)
+            {
+                self.publish.note_broken_link(now, link);
+            }
             self.after_link_down(now, id);
         }
         self.overlay.abort_swap_or_rotation(&mut self.cx, now, closed.unanswered, Some(id));

@@ -132,7 +132,7 @@ impl Node {
         self.broadcast.expire(&mut broadcast_env!(self), now);
         self.broadcast.send_revoked_timelines(&mut broadcast_env!(self), now);
         self.publish.repeat_status(&mut publish_env!(self), now);
-        self.publish.release_idle(&mut publish_env!(self));
+        self.publish.release_idle(&mut publish_env!(self), now);
         self.publish.forget_custody(&publish_env!(self), now);
         self.cx.timers.set(Timer::Expiry, self.cx.ticks.after(now, EXPIRY_INTERVAL));
     }

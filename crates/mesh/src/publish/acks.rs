@@ -207,7 +207,7 @@ impl Publisher {
                 // A neighbor whose queue is still high stays marked as slow.
                 self.peers.of_mut(link).slow &= link.level != Level::Low;
             }
-            self.shorten_tail(channel, through);
+            self.shorten_tail(now, channel, through);
             self.publishing.acknowledged.push(channel.clone());
             acked.push((channel, through));
         }

@@ -376,9 +376,12 @@ impl Publisher {
     }
 
     /// Frees the send state of channels that have been idle for a minute.
-    pub(crate) fn release_idle(&mut self, env: &mut Env<'_>) {
+    pub(crate) fn release_idle(&mut self, env: &mut Env<'_>, now: Time) {
         for channel in self.publishing.idle.clone() {
             let Some(outgoing) = self.publishing.channels.get_mut(&channel) else { continue };
+            if outgoing.tail.is_some_and(|tail| tail.may_return(now)) {
+                outgoing.idle_sweeps = 0;
+            }
             outgoing.idle_sweeps = outgoing.idle_sweeps.saturating_add(1);
             if outgoing.idle_sweeps > IDLE_SWEEPS && !outgoing.spread.awaits_answer() {
                 self.publishing.release(&channel);

@@ -1,16 +1,21 @@
 //! The messages of a standalone node that no neighbor has acknowledged.
 //!
 //! Such a node commits its own messages while no neighbor is a custodian, so a commit does not show that they have left
-//! it. This module tracks that for a node that is about to leave. Because the node also works alone, only the end of each
-//! channel counts: the record ends with a message that a neighbor acknowledges, or that none was there to get.
+//! it. This module tracks that for a node that is about to leave. Because the node also works alone, a record begins only
+//! with a message that a neighbor was there to get. It ends when a neighbor acknowledges its last message.
+
+use std::time::Duration;
 
 use peerchannel_wire::{ChannelName, Sequence};
 
 use super::acks::owed_ack;
 use super::{Env, Publisher};
-use crate::links::Links;
+use crate::links::{Link, Links};
 use crate::output::Event;
 use crate::time::Time;
+
+/// How long a neighbor whose link has broken is expected back (a guess: it covers the restart of a router).
+const RETURN_WAIT: Duration = Duration::from_mins(1);
 
 /// The last messages of a channel that a [standalone](crate::Config::standalone) node has sent to its neighbors, and
 /// that none of them has acknowledged.
@@ -25,6 +30,8 @@ pub struct Unacknowledged {
     pub last: Sequence,
     /// Whether a neighbor to which they were sent is still linked. If none is, they may be lost.
     pub is_awaited: bool,
+    /// Whether the link to such a neighbor has broken less than a minute ago, so that it may yet return and get them.
+    pub may_return: bool,
 }
 
 /// One channel's unacknowledged messages.
@@ -32,15 +39,25 @@ pub struct Unacknowledged {
 pub(super) struct Tail {
     first: Sequence,
     last: Sequence,
-    /// When the last one was sent.
-    sent: Time,
+    /// When a neighbor was last sent one, or last showed that it follows the channel.
+    followed: Time,
+    /// When the link to such a neighbor has broken since.
+    broke: Option<Time>,
 }
 
 impl Tail {
     fn is_awaited(&self, links: &Links, channel: &ChannelName) -> bool {
-        // A later neighbor skips the messages as history.
-        let mut earlier = links.flooding().filter(|link| link.since <= self.sent);
-        earlier.any(|link| link.selection.as_ref().is_none_or(|selection| selection.includes(channel)))
+        links.flooding().any(|link| self.is_owed_by(link, channel))
+    }
+
+    fn is_owed_by(&self, link: &Link, channel: &ChannelName) -> bool {
+        // A later neighbor may skip the messages as history.
+        link.since <= self.followed
+            && link.selection.as_ref().is_none_or(|selection| selection.includes(channel))
+    }
+
+    pub(super) fn may_return(&self, now: Time) -> bool {
+        self.broke.is_some_and(|broke| now.since(broke) < RETURN_WAIT)
     }
 }
 
@@ -58,27 +75,53 @@ impl Publisher {
         }
         let has_receiver = env.links.flooding().any(|link| owed_ack(env, link, channel).is_some());
         if let Some(outgoing) = self.publishing.channels.get_mut(channel) {
-            let first = outgoing.tail.map_or(first, |tail| tail.first);
-            outgoing.tail = has_receiver.then_some(Tail { first, last, sent: now });
+            if has_receiver {
+                let first = outgoing.tail.map_or(first, |tail| tail.first);
+                outgoing.tail = Some(Tail { first, last, followed: now, broke: None });
+            } else if let Some(tail) = &mut outgoing.tail {
+                tail.last = last;
+            }
         }
     }
 
     /// Records that a neighbor has acknowledged the messages up to `through`.
-    pub(super) fn shorten_tail(&mut self, channel: &ChannelName, through: Sequence) {
+    pub(super) fn shorten_tail(&mut self, now: Time, channel: &ChannelName, through: Sequence) {
         let Some(outgoing) = self.publishing.channels.get_mut(channel) else { return };
         outgoing.tail.take_if(|tail| tail.last <= through);
         if let Some(tail) = &mut outgoing.tail {
-            tail.first = tail.first.max(through.next());
+            *tail = Tail { first: tail.first.max(through.next()), followed: now, broke: None, ..*tail };
+            outgoing.idle_sweeps = 0;
+        }
+    }
+
+    /// Records that the link to a neighbor has ended, although the neighbor has not left the mesh.
+    pub(crate) fn note_broken_link(&mut self, now: Time, link: &Link) {
+        for (channel, outgoing) in &mut self.publishing.channels {
+            if let Some(tail) = outgoing.tail.as_mut().filter(|tail| tail.is_owed_by(link, channel)) {
+                tail.broke = Some(now);
+            }
         }
     }
 
     /// Implements `Node::unacknowledged`.
-    pub(crate) fn unacknowledged(&self, links: &Links) -> impl Iterator<Item = Unacknowledged> {
-        self.publishing.channels.iter().filter_map(|(channel, outgoing)| {
+    pub(crate) fn unacknowledged(&self, links: &Links, now: Time) -> impl Iterator<Item = Unacknowledged> {
+        self.publishing.channels.iter().filter_map(move |(channel, outgoing)| {
             let tail = outgoing.tail?;
             let is_awaited = tail.is_awaited(links, channel);
-            Some(Unacknowledged { channel: channel.clone(), first: tail.first, last: tail.last, is_awaited })
+            Some(Unacknowledged {
+                channel: channel.clone(),
+                first: tail.first,
+                last: tail.last,
+                is_awaited,
+                may_return: tail.may_return(now),
+            })
         })
+    }
+
+    /// Returns whether a neighbor has yet to acknowledge messages that this standalone node has sent it.
+    pub(crate) fn awaits_tail(&self, links: &Links) -> bool {
+        let mut channels = self.publishing.channels.iter();
+        channels.any(|(channel, outgoing)| outgoing.tail.is_some_and(|tail| tail.is_awaited(links, channel)))
     }
 
     /// Returns the reports of this node's messages that are uncommitted, or that disconnecting cuts off.

@@ -52,7 +52,7 @@ impl Flush {
     pub(crate) async fn acknowledged(&self) -> Result<u64, Left> {
         let mut pending = self.unacknowledged()?;
         let lasts: BTreeMap<_, _> = pending.iter().map(|tail| (tail.channel.clone(), tail.last)).collect();
-        while pending.iter().any(|tail| tail.is_awaited) {
+        while pending.iter().any(|tail| tail.is_awaited || tail.may_return) {
             sleep(ACK_POLL).await;
             pending = self.unacknowledged()?;
             pending.retain(|tail| lasts.get(&tail.channel).is_some_and(|last| tail.first <= *last));
@@ -68,7 +68,7 @@ impl Flush {
     }
 
     fn unacknowledged(&self) -> Result<Vec<Unacknowledged>, Left> {
-        let mut tails = self.core()?.with(|core, _| core.unacknowledged());
+        let mut tails = self.core()?.with(|core, now| core.unacknowledged(now));
         tails.retain(|tail| self.covers(&tail.channel));
         Ok(tails)
     }

@@ -163,8 +163,52 @@ async fn standalone_node_reports_what_its_crashed_neighbor_has_not_acknowledged(
     assert_eq!(within(sender.flush()).await, Ok(()));
     world.network.silence(reader.local_address());
     sender.channel("c").publish("is lost").await.unwrap();
-    assert_eq!(within(sender.flush()).await, Err(FlushError::Unacknowledged(1)));
-    assert_eq!(sender.flush_and_leave(LIMIT).await.unwrap_err().uncommitted, 1);
+    assert_eq!(timeout(2 * LIMIT, sender.flush()).await, Ok(Err(FlushError::Unacknowledged(1))));
+    sender.channel("c").publish("is lost too").await.unwrap();
+    assert_eq!(sender.flush_and_leave(LIMIT).await.unwrap_err().uncommitted, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn standalone_node_with_a_backlog_waits_out_an_outage_or_reports_it() {
+    for (role, outage) in [(Role::Transient, 25), (Role::Custodian, 25), (Role::Custodian, 300)] {
+        let mut world = World::new();
+        let sender = world.behind(None, "sender").standalone().await.unwrap();
+        let reader = world.behind(Some(&sender), "reader").role(role).await.unwrap();
+        let mut inbox = reader.channel("c").subscribe();
+        within(sender.wait_members()).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        world.network.set_line(sender.local_address(), 10_000_000, 10_000_000);
+        let left = tokio::spawn(async move {
+            for number in 0..40 {
+                sender.channel("c").publish(large(number)).await.unwrap();
+            }
+            sender.flush_and_leave(3 * LIMIT).await
+        });
+        sleep(Duration::from_secs(1)).await;
+        world.network.partition([reader.local_address()]);
+        sleep(Duration::from_secs(outage)).await;
+        world.network.partition([]);
+        if outage < LIMIT.as_secs() {
+            assert_eq!(left.await.unwrap(), Ok(()), "{role:?}");
+            assert_has_all(&mut inbox).await;
+        } else {
+            assert!(left.await.unwrap().unwrap_err().uncommitted >= 30);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn standalone_node_does_not_wait_for_a_neighbor_that_has_left() {
+    let mut world = World::new();
+    let (sender, reader) = standalone_pair(&mut world).await;
+    world.network.set_line(sender.local_address(), 10_000_000, 10_000_000);
+    for number in 0..20 {
+        sender.channel("c").publish(large(number)).await.unwrap();
+    }
+    reader.leave().await;
+    let began = Instant::now();
+    assert!(matches!(sender.flush().await, Err(FlushError::Unacknowledged(_))));
+    assert!(began.elapsed() < Duration::from_secs(2));
 }
 
 #[tokio::test(start_paused = true)]

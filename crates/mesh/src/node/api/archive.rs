@@ -267,8 +267,8 @@ impl Node {
     /// [standalone](crate::Config::standalone). Those of a channel that has been idle for a minute are forgotten.
     /// [`leave`](Self::leave) treats those that are still awaited like uncommitted ones.
     #[must_use]
-    pub fn unacknowledged(&self) -> Vec<Unacknowledged> {
-        self.publish.unacknowledged(&self.links).collect()
+    pub fn unacknowledged(&self, now: Time) -> Vec<Unacknowledged> {
+        self.publish.unacknowledged(&self.links, now).collect()
     }
 
     /// Requests delivery of the messages published in `channels` since `since_ms`, even in streams that this

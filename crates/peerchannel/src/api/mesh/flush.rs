@@ -18,7 +18,8 @@ impl Mesh {
     /// also waits for the archives.
     ///
     /// A [standalone](crate::Join::standalone) node commits messages itself, so it waits until a neighbor has
-    /// acknowledged the last one of each channel, unless it had no neighbor when it sent that.
+    /// acknowledged the last one of each channel, unless it was alone all along. If that neighbor's link breaks, it
+    /// waits up to a minute for it to return.
     ///
     /// Without a custodian this waits indefinitely; add a timeout if needed. Cancel safe.
     ///
@@ -46,7 +47,8 @@ impl Mesh {
     /// Dropping the future does not cancel leaving.
     ///
     /// # Errors
-    /// [`LeaveError`] if other members may lack some of this node's messages. The node has left regardless.
+    /// [`LeaveError`] if other members may lack some of this node's messages, apart from those that are still queued in
+    /// its outbox for the next run. The node has left regardless.
     ///
     /// # Examples
     /// ```
