@@ -26,6 +26,13 @@ internal static class QuotaTests
         await CheckLargeCallsAsync(scene, "Bulk", _ => { });
     }
 
+    public static async Task CallThatIsTooLargeNamesTheSetting(Scene scene)
+    {
+        PeerChannelFactory<IBulk> factory = scene.Own(new PeerChannelFactory<IBulk>("net.p2p://test/bulk", scene.Options("ann")));
+        IBulk proxy = factory.OpenChannel();
+        await Check.ThrowsAsync<PublishException>(() => Task.Run(() => proxy.Put(new byte[800_000], [], null)), "max_message");
+    }
+
     private static async Task CheckLargeCallsAsync(Scene scene, string address, Action<MeshOptions> configure)
     {
         var bulk = new Bulk();

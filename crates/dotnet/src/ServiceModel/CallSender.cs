@@ -43,5 +43,9 @@ internal sealed class CallSender(Binding binding, SharedMesh shared)
         {
             throw new TimeoutException("the mesh did not accept the message within a minute");
         }
+        catch (PublishException error) when (error.Code == "too_large" && options is null)
+        {
+            throw new PublishException($"the call has {xml.Length} bytes, which exceeds the limit; {Quotas.Advice}", error.Code);
+        }
     }
 }

@@ -98,7 +98,7 @@ internal sealed class ContractChannel
         if (!isFlushed || !isConfirmed)
         {
             binding.Report(new MeshException(
-                $"the last calls in {binding.Route.Own} may not have reached another member, because none was connected or answered", "nobody"));
+                $"the last calls in {binding.Route.Own} may not have reached another member: none was connected, or none has accepted them in time", "nobody"));
         }
         Raise("Closed");
     }

@@ -8,6 +8,8 @@ internal sealed class Quotas
     /// <summary>The largest message that any mesh accepts.</summary>
     public const int MessageBytesMax = 64 << 20;
 
+    public const string Advice = "raise the setting max_message, or maxReceivedMessageSize, on all members";
+
     private readonly XmlDictionaryReaderQuotas reader;
 
     private Quotas(int objectsMax, XmlDictionaryReaderQuotas reader)

@@ -70,8 +70,10 @@ internal sealed class Receiver(Binding binding, object instance)
         }
         catch (Exception error)
         {
+            // Mono's serializer uses reflection, and does not unwrap its own errors.
+            string cause = (error is TargetInvocationException ? error.GetBaseException() : error).Message;
             throw new InvalidDataException(
-                $"a message from {message.SenderName} ({message.Sender}) in {message.Channel} was dropped: {error.Message}", error);
+                $"a message from {message.SenderName} ({message.Sender}) in {message.Channel} was dropped: {cause}", error);
         }
     }
 
