@@ -164,6 +164,10 @@ pub(super) async fn run(mut args: PublishArgs, settings: &Settings, mut stop: St
     if awaited.is_empty() && stored.is_some() {
         awaited += "\n  give that run --stored too, so that it waits for an archive";
     }
+    if mesh.is_standalone() {
+        let limit = if why.is_none() { args.timeout } else { Duration::ZERO };
+        ledger.cut_off = leave_standalone(&mesh, limit, &mut stop).await;
+    }
     session::leave(&mesh).await;
     ledger.settle();
     // A message that was sent moments ago is written only when the node leaves.
@@ -359,6 +363,8 @@ async fn publish(
 #[derive(Default)]
 struct Ledger {
     has_outbox: bool,
+    /// The messages of a standalone node that no neighbor has acknowledged.
+    cut_off: u64,
     /// Number of lines read. A message is identified by its line number.
     read: u64,
     /// Whether the command has read its input to the end.
@@ -445,6 +451,13 @@ impl Ledger {
     }
 
     fn report(self, why: Option<String>, lane: Lane) -> Result<(), Failure> {
+        if self.cut_off > 0 {
+            let why = why.map_or_default(|why| format!("{why}\n  "));
+            let (lost, read) = (self.cut_off, count(self.read));
+            return Err(Failure::runtime(format!(
+                "{why}{lost} of {read} not acknowledged: they may have arrived"
+            )));
+        }
         // Count from `read`, because the last message read may not have been published yet.
         let open = self.read.saturating_sub(self.committed + self.sent);
         // The last acknowledgement may arrive while leaving. Reporting a failure then would make the user
@@ -495,6 +508,16 @@ impl Ledger {
         }
         Err(Failure::runtime(text))
     }
+}
+
+/// Flushes and leaves, because a standalone node commits messages before they have left it. Returns the number of those
+/// that neither a neighbor nor its store is known to have.
+async fn leave_standalone(mesh: &Mesh, limit: Duration, stop: &mut Stop) -> u64 {
+    let left = tokio::select! {
+        left = mesh.flush_and_leave(limit) => left,
+        () = stop.requested() => mesh.flush_and_leave(Duration::ZERO).await,
+    };
+    left.err().filter(|error| !error.is_stored).map_or(0, |error| error.uncommitted)
 }
 
 /// Returns whether a message is already acknowledged. If `stored` is set, that many archives must have stored
