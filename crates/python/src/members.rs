@@ -34,7 +34,7 @@ impl Recipient {
         }
         lookup.await.map_err(|error| match error {
             FindMemberError::Left(_) => Failure::Left,
-            error => Failure::new("MemberError", error),
+            error => Failure::coded("MemberError", error.code(), error),
         })
     }
 }
