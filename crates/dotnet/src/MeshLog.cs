@@ -101,8 +101,8 @@ public static class MeshLog
         }
         catch (Exception error)
         {
-            // If stderr itself has failed, nowhere is left to say so.
-            if (target is not null)
+            // If stderr itself has failed, nowhere is left to say so. Mono aborts a handler that outlasts the exit.
+            if (target is not null && error is not ThreadAbortException)
             {
                 Write(null, level, category, OneLine($"the log's handler threw {error.GetType()} for: {message}"));
             }
