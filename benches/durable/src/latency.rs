@@ -1,5 +1,5 @@
-//! A benchmark of the latency of a publisher that awaits each receipt. For comparison, it also measures the
-//! two parts of that latency: a disk sync and a round trip.
+//! A benchmark of the latency of a publisher that awaits each receipt. For comparison, it also measures a bare
+//! disk sync, and `committed`. That includes a sync too, because the archive is the only custodian.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -25,7 +25,7 @@ pub(crate) fn run(table: &mut Table, target: &Path, runs: usize) -> Result {
     let [bare, committed, stored] =
         [0, 1, 2].map(|index| median(runs.iter().map(|run| 1e6 * run[index] / MESSAGES as f64)));
     table.figure("append and `fdatasync` in a bare loop, µs", bare);
-    table.figure("publish and await `committed`, which needs no sync, µs", committed);
+    table.figure("publish and await `committed`, µs", committed);
     let result = format!("{:.2} of the bare loop's rate (>= {SHARE_MIN})", bare / stored);
     table.row(
         ["publish and await `stored(1)`, µs", "", &format!("{stored:.0}"), &result],
