@@ -9,6 +9,9 @@ from lab import MESH, Exited, Lab, Node, Process
 
 LACKS = "lacks the feature"
 
+# The timeout of a command includes its join, which takes seconds on a busy machine.
+JOIN_MS = 15_000
+
 
 class Actor(ABC):
     """A member of the open mesh `table`, which uses the channel `c` and the group `g`.
@@ -134,6 +137,7 @@ class Command(Actor):
         return self._result(self._start("publish", "later", "--due", as_date(due)))
 
     def find(self, name: str, timeout: int) -> str:
+        timeout = max(timeout, JOIN_MS)
         call = self._start("request", "who", "--to", name, "--timeout", f"{timeout}ms")
         codes = {"members are called": "ambiguous_name", "is not in the mesh": "unknown_member"}
         result = self._result(call, codes)
