@@ -135,8 +135,9 @@ impl NeighborStatus {
         self.absence().into_iter().chain(self.joined()).min()
     }
 
-    pub(super) const fn claim(&mut self, since: Moment) {
-        self.claimed = Some(since);
+    /// Extends the absence that this node claims towards the neighbor back to `since`.
+    pub(crate) fn claim(&mut self, since: Moment) {
+        self.claimed = Some(self.claimed.map_or(since, |claimed| claimed.min(since)));
     }
 
     pub(crate) const fn claimed(&self) -> Option<Moment> {

@@ -85,6 +85,11 @@ impl Certificates {
         self.expelled.get(&node).is_some_and(|it| it.was_running && now.since(it.at) < RETURN_TIME)
     }
 
+    /// Returns whether any node [may return](Self::may_return).
+    pub(crate) fn awaits_return(&self, now: Time) -> bool {
+        self.expelled().any(|node| self.may_return(now, node))
+    }
+
     pub(crate) fn has_expelled_after(&self, node: NodeId, time: Time) -> bool {
         self.expelled.get(&node).is_some_and(|expulsion| expulsion.at > time)
     }

@@ -1,7 +1,7 @@
 //! Routing of received extension frames to the components that handle them.
 
 use bytes::Bytes;
-use peerchannel_wire::{Extension, PeerStatus};
+use peerchannel_wire::{Extension, Features, PeerStatus};
 
 use super::Node;
 use crate::broadcast::broadcast_env;
@@ -91,8 +91,9 @@ impl Node {
 
     fn on_peer_status(&mut self, now: Time, from: LinkId, status: PeerStatus) {
         let Some(change) = self.links.update_status(now, from, status) else { return };
-        if status.custodian {
-            self.broadcast.note_custodian_met();
+        // Releases up to 0.4.0 do not mark the end of their answer.
+        if !self.links.supports(from, Features::CLIENTS) {
+            self.broadcast.note_answer(&self.links, from);
         }
         if let Some(missed) = change.missed {
             self.broadcast.send_missed_timelines(&mut broadcast_env!(self), now, from, missed);

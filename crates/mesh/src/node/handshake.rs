@@ -273,8 +273,14 @@ impl Node {
     fn accepted(&mut self, now: Time, id: LinkId, member: MemberRecord, joining: bool) {
         self.epochs.announce_replacement(&mut epochs_env!(self), now, id, &member);
         let apart = self.broadcast.is_returning(&broadcast_env!(self), now, id, member.facts().node, joining);
-        let status =
-            self.broadcast.status_on_arrival(&self.membership, now, member.facts().node, joining, apart);
+        let status = self.broadcast.status_on_arrival(
+            &self.cx,
+            &self.membership,
+            now,
+            member.facts().node,
+            joining,
+            apart,
+        );
         self.membership.note_newcomer(&self.links, id, joining);
         if member.is_intermittent() {
             self.links.set_intermittent(id);

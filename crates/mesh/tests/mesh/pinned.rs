@@ -23,10 +23,10 @@ const STEPS: usize = 400;
 
 /// The pinned runs, each as (seed, number of nodes, expected transcript hash).
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0xe948_70bf_bcb9_0980),
-    (2, 14, 0xdc8e_0f8d_07b3_df6f),
-    (3, 20, 0xce89_aed3_d8de_06a8),
-    (4, 32, 0xac8b_fee8_b2cd_bb3b),
+    (1, 5, 0xfdd1_1d6d_2ec2_a8ed),
+    (2, 14, 0x9a2b_8018_6d9f_2816),
+    (3, 20, 0xc7e3_4fc4_6b7b_82c3),
+    (4, 32, 0x941f_c7e8_f218_7c5f),
 ];
 
 #[test]

@@ -1820,7 +1820,7 @@ pub struct Timelines {
     /// At most 64.
     #[prost(message, repeated, tag = "1")]
     pub streams: ::prost::alloc::vec::Vec<StreamTimeline>,
-    /// Completes the baseline of a joining receiver.
+    /// Completes the baseline of a joining receiver, or the answer to the absence of a returning one.
     #[prost(bool, tag = "2")]
     pub ends_baseline: bool,
 }

@@ -2,14 +2,14 @@
 //!
 //! This module records when the node joined the mesh, when it had no neighbors, and when it lost contact with members.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use peerchannel_wire::{NodeId, PeerStatus};
+use peerchannel_wire::{NodeId, PeerStatus, Position, Sequence, StreamId};
 
 use crate::broadcast::stream::ENDED_STREAM_LIFETIME_CROWDED;
 use crate::context::{Moment, TokenBucket};
-use crate::links::Separation;
+use crate::links::{Link, Separation};
 use crate::time::Time;
 
 /// Maximum time from a link's last frame until it is detected as dead (the idle timeout, rounded up).
@@ -26,6 +26,9 @@ const FAILURE_DETECTION: Duration = Duration::from_secs(15);
 /// number of past members that a node remembers for healing partitions.
 const FAILURES_MAX: usize = 256;
 
+/// Maximum number of revoked streams whose report this node remembers (a guess). Beyond that, reports repeat.
+const REVOKED_MAX: usize = 4096;
+
 /// Assumed maximum time that a node needs to find neighbors again after it was offline, or that a partition
 /// needs to heal.
 const HEALING_TIME: Duration = Duration::from_secs(60);
@@ -40,7 +43,8 @@ pub(crate) struct Absence {
     /// period.
     absent_since: Moment,
     back: Option<Time>,
-    met_custodian: bool,
+    /// Whether a custodian has told this node what it missed before `back`.
+    is_answered: bool,
     /// When a link last failed.
     link_failure: Option<Time>,
     /// The start and end of the latest pause of the process.
@@ -51,7 +55,11 @@ pub(crate) struct Absence {
     /// When this node last had contact with the failed member that it most recently evicted from the bounded
     /// list `failures`. The time serves as the estimate for any failed member that is not in that list.
     evicted_failure: Option<Moment>,
+    /// The start of a partition that a link has ended, until the other side has told this node what it missed.
+    unanswered_partition: Option<Moment>,
     reports: TokenBucket,
+    /// The ends of the revoked streams whose loss has been reported.
+    revoked: BTreeSet<(StreamId, Sequence)>,
 }
 
 impl Absence {
@@ -61,12 +69,14 @@ impl Absence {
             joined,
             absent_since: joined,
             back: None,
-            met_custodian: false,
+            is_answered: false,
             link_failure: None,
             pause: None,
             failures: VecDeque::new(),
             evicted_failure: None,
+            unanswered_partition: None,
             reports: TokenBucket::default(),
+            revoked: BTreeSet::new(),
         }
     }
 
@@ -74,6 +84,7 @@ impl Absence {
     /// in which this node's clock was stopped.
     pub(crate) fn age_by(&mut self, time: Duration) {
         let failures = self.failures.iter_mut().map(|(_, at)| at).chain(&mut self.evicted_failure);
+        let failures = failures.chain(&mut self.unanswered_partition);
         for at in [&mut self.joined, &mut self.absent_since].into_iter().chain(failures) {
             *at = at.minus(time);
         }
@@ -92,9 +103,10 @@ impl Absence {
     pub(crate) fn went_offline(&mut self, now: Time) {
         let has_failed = self.link_failure.is_some_and(|at| now.since(at) < LINK_TIMEOUT);
         let silent_since = Moment::at(now).minus(if has_failed { LINK_TIMEOUT } else { IN_FLIGHT });
-        // A brief contact with short-lived (`Role::Transient`) nodes does not end an absence.
-        let window = if std::mem::take(&mut self.met_custodian) { Duration::ZERO } else { LINK_TIMEOUT };
-        let since = self.absence_within(now, window).unwrap_or(silent_since);
+        // An absence continues if the links ended before this node could learn what it had missed.
+        let is_answered = std::mem::take(&mut self.is_answered);
+        let earlier = if is_answered { self.recent_pause(now) } else { self.absent_since(now) };
+        let since = earlier.unwrap_or(silent_since);
         (self.absent_since, self.back) = (since.max(self.joined), None);
     }
 
@@ -102,8 +114,13 @@ impl Absence {
         self.back.get_or_insert(now);
     }
 
-    pub(crate) const fn note_custodian(&mut self) {
-        self.met_custodian = true;
+    /// Records that a neighbor has told this node all that it has missed.
+    pub(crate) fn note_answer(&mut self, link: &Link) {
+        // Only a custodian keeps its timelines up to date.
+        self.is_answered |= link.status.is_custodian();
+        if self.failed_since(link.peer).is_some() {
+            self.unanswered_partition.take_if(|since| link.status.has_claimed(*since));
+        }
     }
 
     pub(crate) fn member_failed(&mut self, now: Time, node: NodeId) {
@@ -116,14 +133,35 @@ impl Absence {
 
     /// Returns the estimated time since which a failed member has been unreachable. The member may have been
     /// running in another partition since then.
-    pub(crate) fn failed_since(&self, node: NodeId) -> Option<Moment> {
+    fn failed_since(&self, node: NodeId) -> Option<Moment> {
         self.failures.iter().find(|(other, _)| *other == node).map(|(_, at)| *at).or(self.evicted_failure)
+    }
+
+    /// Returns the start of the partition that a new link to `node` ends, if any. `is_unseen` tells whether the node
+    /// still counts as failed, which it no longer does after a link that ended before its answer.
+    pub(super) fn end_partition(&mut self, node: NodeId, is_unseen: bool) -> Option<Moment> {
+        let failed_since = self.failed_since(node)?;
+        if is_unseen {
+            let earlier = self.unanswered_partition.unwrap_or(failed_since);
+            self.unanswered_partition = Some(earlier.min(failed_since));
+        }
+        self.unanswered_partition
     }
 
     /// Returns whether this node may now report that it lost messages during a long absence. One such report
     /// is allowed per `HEALING_TIME`.
     pub(super) fn admit_report(&mut self, now: Time) -> bool {
         self.reports.take(now, 1, HEALING_TIME)
+    }
+
+    /// Returns whether the loss of a revoked stream up to `end` has yet to be reported. Every new neighbor tells of it,
+    /// several times.
+    pub(super) fn admit_revoked(&mut self, end: &Position) -> bool {
+        let is_new = self.revoked.insert((end.stream.clone(), end.contiguous));
+        if self.revoked.len() > REVOKED_MAX {
+            self.revoked.clear();
+        }
+        is_new
     }
 
     /// Returns the time at which this node joined the mesh. Messages published earlier are history to this
@@ -138,7 +176,8 @@ impl Absence {
     /// An absence is still returned for `HEALING_TIME` after it has ended. The reason is that the node's
     /// first new neighbor may have joined only recently, and so may not know which messages the node missed.
     pub(crate) fn absent_since(&self, now: Time) -> Option<Moment> {
-        self.absence_within(now, HEALING_TIME)
+        let recent = self.back.is_none_or(|back| now.since(back) < HEALING_TIME);
+        recent.then_some(self.absent_since).or(self.recent_pause(now))
     }
 
     /// Returns whether a moment is within this node's latest absence or pause, however long ago that ended.
@@ -160,11 +199,6 @@ impl Absence {
         }
         let until = self.back.map(Moment::at).filter(|back| back.since(since) < SHORT_ABSENCE);
         Some(Separation { since, until })
-    }
-
-    fn absence_within(&self, now: Time, window: Duration) -> Option<Moment> {
-        let recent = self.back.is_none_or(|back| now.since(back) < window);
-        recent.then_some(self.absent_since).or(self.recent_pause(now))
     }
 
     /// Returns the start of a pause that ended so recently that this node's links may be dead without its knowing.

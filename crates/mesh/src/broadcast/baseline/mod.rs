@@ -18,6 +18,7 @@ use peerchannel_wire::{Position, StreamId};
 
 pub(crate) use self::absence::Absence;
 pub(crate) use self::exchange::{Discovery, is_presumed_history, skip_if_history};
+pub(crate) use self::missed::unfetched_since;
 pub(crate) use self::reconnect::is_returning;
 pub(crate) use self::revoked::is_revoked;
 use self::timeline_queue::TimelineQueue;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{ChannelName, Extension, Member, MemberStatus, NodeId};
+use peerchannel_wire::{Extension, Member, MemberStatus, NodeId, Position};
 
 use super::JoinBaseline;
 use super::absence::LINK_TIMEOUT;
@@ -28,7 +28,7 @@ impl JoinBaseline {
     /// `apart` is set if the neighbor is known to be returning from an absence or a partition. Call this
     /// method before merging the neighbor's record into the member table.
     pub(crate) fn status_on_arrival(
-        &self,
+        &mut self,
         membership: &Membership,
         now: Time,
         peer: NodeId,
@@ -39,7 +39,7 @@ impl JoinBaseline {
             .members()
             .get(peer)
             .map_or(membership.members().is_complete(), |member| member.status == MemberStatus::Failed);
-        let failed_since = if unseen && !joining { self.absence.failed_since(peer) } else { None };
+        let failed_since = if joining { None } else { self.absence.end_partition(peer, unseen) };
         // After its own absence, this node may hold messages that no other node has.
         let arrival = if joining {
             Arrival::Joining
@@ -82,17 +82,19 @@ impl JoinBaseline {
         }
     }
 
-    /// Like [`report_absence`](Self::report_absence), for messages of one channel. The notice of a partition cannot name
-    /// a channel.
-    pub(super) fn report_absence_in(
+    /// Like [`report_absence`](Self::report_absence), for a revoked stream up to `end`. The report names its channel,
+    /// which the notice of a partition cannot.
+    pub(super) fn report_revoked(
         &mut self,
         env: &mut Env<'_>,
         streams: &mut StreamTable,
         now: Time,
-        channel: &ChannelName,
+        end: &Position,
         age: Duration,
     ) {
-        streams.report_incomplete(env.cx, now, Some(channel), IncompleteReason::LongAbsence);
+        if self.absence.admit_revoked(end) {
+            streams.report_incomplete(env.cx, now, Some(&end.stream.channel), IncompleteReason::LongAbsence);
+        }
         if !self.absence.includes(Moment::at(now).minus(age)) {
             self.report_absence(env, streams, now, age);
         }

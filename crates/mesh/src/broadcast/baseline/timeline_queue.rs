@@ -28,8 +28,8 @@ impl TimelineQueue {
         }
     }
 
-    /// Records that the queued timelines are part of a baseline. The frame that empties the queue is then
-    /// flagged as the end of that baseline.
+    /// Records that the queued timelines are part of a baseline, or of the answer to an absence. The frame that empties
+    /// the queue is then flagged as its end.
     pub(super) const fn end_with_baseline(&mut self) {
         self.ends_baseline = true;
     }

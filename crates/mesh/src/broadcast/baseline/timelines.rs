@@ -234,7 +234,7 @@ impl JoinBaseline {
             let was_absent = link.checks_revoked(now) && link.status.has_claimed(newest);
             let age = Moment::at(now).since(newest);
             if lacks_revoked && (was_apart || was_absent) {
-                self.report_absence_in(env, streams, now, &stream.channel, age);
+                self.report_revoked(env, streams, now, &received.position, age);
             } else if is_forgotten && was_apart {
                 // The stream may be one from the other side of a partition, which never reached this node.
                 self.report_absence(env, streams, now, age);

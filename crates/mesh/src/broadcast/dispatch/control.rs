@@ -154,6 +154,7 @@ impl Broadcast {
             self.advance_followers(env, now, &position.stream);
         }
         if ends_baseline {
+            self.note_answer(env.links, from);
             let event = self.baseline.on_baseline_end(env, &self.streams, now, from);
             self.events.extend(event);
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use peerchannel_wire::{Epoch, Features, NodeId, Sequence, StreamId};
 
 use super::{Broadcast, recovery_parts};
-use crate::broadcast::baseline::is_returning;
+use crate::broadcast::baseline::{is_returning, unfetched_since};
 use crate::broadcast::env::Env;
 use crate::broadcast::repair::send_ended_positions;
 use crate::context::{Context, Moment};
@@ -28,14 +28,19 @@ impl Broadcast {
     }
 
     pub(crate) fn status_on_arrival(
-        &self,
+        &mut self,
+        cx: &Context,
         membership: &Membership,
         now: Time,
         peer: NodeId,
         joining: bool,
         apart: bool,
     ) -> NeighborStatus {
-        self.baseline.status_on_arrival(membership, now, peer, joining, apart)
+        let mut status = self.baseline.status_on_arrival(membership, now, peer, joining, apart);
+        if let Some(since) = unfetched_since(cx, membership, &self.streams, now) {
+            status.claim(since);
+        }
+        status
     }
 
     pub(crate) fn send_ended_positions(&self, env: &mut Env<'_>, now: Time, id: LinkId) {
@@ -122,8 +127,11 @@ impl Broadcast {
         self.baseline.absence_mut().member_failed(now, node);
     }
 
-    pub(crate) fn note_custodian_met(&mut self) {
-        self.baseline.absence_mut().note_custodian();
+    /// Records that a neighbor has told this node all that it has missed.
+    pub(crate) fn note_answer(&mut self, links: &Links, from: LinkId) {
+        if let Some(link) = links.get(from) {
+            self.baseline.absence_mut().note_answer(link);
+        }
     }
 
     pub(crate) fn knows_baseline(&self) -> bool {

@@ -181,6 +181,105 @@ fn returning_member_gets_a_new_stream_whose_epoch_is_older_than_the_forgotten_on
 }
 
 #[test]
+#[ignore = "slow"]
+fn member_whose_first_link_after_an_absence_ends_at_once_gets_the_dormant_streams_later() {
+    #[derive(Debug, Clone, Copy)]
+    enum End {
+        Break,
+        Timeout,
+        Suspension,
+        SuspensionOfADeadLink,
+    }
+    for end in [End::Break, End::Timeout, End::Suspension, End::SuspensionOfADeadLink] {
+        for delay_ms in [0, 6, 9, 12, 30] {
+            let mut world = mesh(2, &Config::default());
+            world.with(1, Node::suspend);
+            world.add(&Config::default(), vec![0]);
+            world.run_for(60 * SECOND);
+            call(&mut world, 2, "missed");
+            world.run_for(5 * HOUR);
+
+            world.with(1, Node::resume);
+            world.run_until(SECOND, "a link", |world| world.neighbors(1) == 1);
+            world.run_for(Duration::from_millis(delay_ms));
+            match end {
+                End::Break => world.break_link(0, 1),
+                End::Timeout => {
+                    world.blackhole(0, 1);
+                    world.run_for(10 * SECOND);
+                    world.detect_dead_links();
+                }
+                End::Suspension => {
+                    world.with(1, Node::suspend);
+                    world.run_for(200 * SECOND);
+                    world.with(1, Node::resume);
+                }
+                End::SuspensionOfADeadLink => {
+                    world.blackhole(0, 1);
+                    world.run_for(SECOND);
+                    world.with(1, Node::suspend);
+                    world.detect_dead_links();
+                    world.run_for(200 * SECOND);
+                    world.with(1, Node::resume);
+                }
+            }
+            world.run_for(200 * SECOND);
+            assert_eq!(world.texts(1), ["missed"], "{end:?} after {delay_ms} ms");
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn partition_whose_first_link_breaks_at_once_loses_no_dormant_stream() {
+    for delay_ms in [0, 6, 9, 12, 30] {
+        let mut world = mesh(4, &Config::default());
+        for (here, there) in [(0, 2), (0, 3), (0, 4), (1, 2), (1, 3), (1, 4)] {
+            world.cut.extend([(here, there), (there, here)]);
+            world.blackhole(here, there);
+        }
+        world.detect_dead_links();
+        world.run_for(60 * SECOND);
+        world.add(&Config::default(), vec![2]);
+        call(&mut world, 4, "from the other side");
+        world.run_for(2 * HOUR);
+
+        // Only one pair can link.
+        world.cut.retain(|pair| !matches!(pair, (0, 2) | (2, 0)));
+        world.run_until(2 * HOUR, "a link", |world| world.linked(0, 2));
+        world.run_for(Duration::from_millis(delay_ms));
+        world.break_link(0, 2);
+        world.run_for(HOUR);
+        assert_eq!(world.texts(0), ["from the other side"], "after {delay_ms} ms");
+    }
+}
+
+#[test]
+fn member_that_wakes_only_briefly_reports_an_absence_once() {
+    let mut config = Config::default();
+    config.streams_max = 16;
+    let mut world = mesh(2, &config);
+    world.with(1, Node::suspend);
+    for index in 2..24 {
+        world.add(&config, vec![0]);
+        call(&mut world, index, "missed");
+        world.run_for(HOUR + HOUR / 10);
+    }
+    for wake in 0..4 {
+        world.with(1, Node::resume);
+        world.run_until(SECOND, "a link", |world| world.neighbors(1) == 1);
+        world.run_for(SECOND / 10);
+        if wake % 2 == 0 {
+            world.break_link(0, 1);
+        }
+        world.with(1, Node::suspend);
+        world.run_for(200 * SECOND);
+    }
+    let report = Event::Incomplete { channel: None, reason: IncompleteReason::LongAbsence };
+    assert_eq!(world.members[1].events.iter().filter(|event| **event == report).count(), 1);
+}
+
+#[test]
 fn returning_member_of_the_first_release_gets_the_streams_that_have_left_the_table_early() {
     let mut world = World::new(3, &small());
     world.features = |index| if index == 1 { !Features::CUSTODY } else { Features::SUPPORTED };

@@ -90,8 +90,8 @@ async fn reader_gets_a_report_for_messages_that_were_revoked_while_it_was_away()
             absence.display.resume().await.unwrap();
             wait(120).await;
             let items = items(&mut absence.inbox).await;
-            let is_reported = items.first().is_some_and(|item| item.contains("missing"));
-            assert!(is_reported, "{publisher:?}, {revocation:?}, {seconds} s: {items:?}");
+            let is_reported_once = matches!(&items[..], [item] if item.contains("missing"));
+            assert!(is_reported_once, "{publisher:?}, {revocation:?}, {seconds} s: {items:?}");
         }
     }
 }
@@ -187,19 +187,26 @@ async fn reader_gets_the_report_through_a_neighbor_that_joined_after_the_message
 
 mod full {
     use super::*;
+    use crate::seeded::seeded;
 
-    #[tokio::test(start_paused = true)]
+    #[test]
     #[ignore = "large"]
-    async fn reader_that_is_still_catching_up_gets_every_message_or_a_report() {
-        let texts: Vec<_> = (0..20).map(|number| format!("{number:20000}")).collect();
-        for (publisher, revocation) in CASES {
-            for delay_ms in [0, 40, 80, 120, 160, 200, 300, 600, 1500, 3000] {
-                let absence = Absence::new(publisher, &texts).await;
-                absence.plant.world.network.set_line(absence.display.local_address(), 1_000_000, 1_000_000);
-                let items = absence.end(Duration::from_millis(delay_ms), revocation).await;
-                let is_reported = items.iter().any(|item| item.contains("missing"));
-                assert!(items == texts || is_reported, "{publisher:?}, {revocation:?}, {delay_ms} ms");
+    fn reader_that_is_still_catching_up_gets_every_message_or_a_report() {
+        seeded(async {
+            let texts: Vec<_> = (0..20).map(|number| format!("{number:20000}")).collect();
+            for (publisher, revocation) in CASES {
+                for delay_ms in [0, 40, 80, 120, 160, 200, 300, 600, 1500, 3000] {
+                    let absence = Absence::new(publisher, &texts).await;
+                    absence.plant.world.network.set_line(
+                        absence.display.local_address(),
+                        1_000_000,
+                        1_000_000,
+                    );
+                    let items = absence.end(Duration::from_millis(delay_ms), revocation).await;
+                    let is_reported = items.iter().any(|item| item.contains("missing"));
+                    assert!(items == texts || is_reported, "{publisher:?}, {revocation:?}, {delay_ms} ms");
+                }
             }
-        }
+        });
     }
 }
