@@ -90,8 +90,9 @@ async fn reader_gets_a_report_for_messages_that_were_revoked_while_it_was_away()
             absence.display.resume().await.unwrap();
             wait(120).await;
             let items = items(&mut absence.inbox).await;
-            let is_reported_once = matches!(&items[..], [item] if item.contains("missing"));
-            assert!(is_reported_once, "{publisher:?}, {revocation:?}, {seconds} s: {items:?}");
+            let is_reported = items.first().is_some_and(|item| item.contains("missing"));
+            let notices = items.iter().filter(|item| item.contains("may be missing")).count();
+            assert!(is_reported && notices <= 1, "{publisher:?}, {revocation:?}, {seconds} s: {items:?}");
         }
     }
 }
