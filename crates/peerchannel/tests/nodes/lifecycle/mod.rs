@@ -35,7 +35,7 @@ fn congested_channels_lose_nothing_on_unequal_lines() {
 #[test]
 #[ignore = "slow"]
 fn stored_messages_reach_every_reader_once_and_values_converge() {
-    Runs::new("stored_messages_reach_every_reader_once_and_values_converge", durable::run).check(0..1);
+    Runs::new("stored_messages_reach_every_reader_once_and_values_converge", durable::run).check(0..3);
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn same_seed_produces_an_identical_run() {
 #[test]
 #[ignore = "slow"]
 fn month_loses_only_what_has_no_copy_and_reports_nothing_else() {
-    Runs::new("month_loses_only_what_has_no_copy_and_reports_nothing_else", month::run).check(2..4);
+    Runs::new("month_loses_only_what_has_no_copy_and_reports_nothing_else", month::run).check(0..4);
 }
 
 #[test]
@@ -75,12 +75,6 @@ fn editors_converge_and_agree_on_a_leader() {
 mod full {
     #[test]
     #[ignore = "large"]
-    fn open_mesh_survives_a_month() {
-        super::Runs::new("full::open_mesh_survives_a_month", super::month::run).check(0..2);
-    }
-
-    #[test]
-    #[ignore = "large"]
     fn same_seed_produces_an_identical_month() {
         super::Runs::new("full::same_seed_produces_an_identical_month", super::month::run).check_replay(1);
     }
@@ -88,7 +82,7 @@ mod full {
     #[test]
     #[ignore = "large"]
     fn stored_messages_survive_more_schedules() {
-        super::Runs::new("full::stored_messages_survive_more_schedules", super::durable::run).check(1..7);
+        super::Runs::new("full::stored_messages_survive_more_schedules", super::durable::run).check(3..7);
     }
 
     #[test]
