@@ -63,6 +63,8 @@ impl Start {
     }
 
     /// Begins with the messages that were published at or after `time`, by their publishers' clocks.
+    ///
+    /// Publish times are whole milliseconds, and up to 2 ms early.
     pub const fn time(time: SystemTime) -> Self {
         Self::at(Origin::Time(time))
     }

@@ -1,11 +1,12 @@
 //! Tests of the combinations of a subscription's start, on typed channels.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use peerchannel::channel::Start;
 use peerchannel::typed::{Protobuf, TypedIncoming, TypedSubscription};
 use peerchannel::{Cursor, Mesh};
 
+use crate::common::{join, next_message};
 use crate::world::{World, within};
 
 /// Returns the numbers in the history, and the cursor after them.
@@ -91,4 +92,21 @@ async fn value_that_encodes_to_nothing_does_not_delete_its_key() {
     let mut values = bob.subscribe_matching("#").unwrap().with_codec::<u32, Protobuf>();
     values = values.start(Start::latest()).await.unwrap();
     assert_eq!(next(&mut values).await, 0);
+}
+
+#[tokio::test]
+async fn publish_times_do_not_lag_after_a_join_on_a_busy_machine() {
+    // The thread loses the processor after each reading of the clock.
+    let clock = || {
+        let now = SystemTime::now();
+        std::thread::sleep(Duration::from_millis(20));
+        now
+    };
+    let mesh = join("busy").wall_clock(clock).standalone().await.unwrap();
+    let channel = mesh.channel("c");
+    let mut inbox = channel.subscribe().start(Start::live().echo()).await.unwrap();
+    let before = SystemTime::now();
+    channel.publish("x").await.unwrap();
+    let lag = before.duration_since(next_message(&mut inbox).await.published).unwrap_or_default();
+    assert!(lag < Duration::from_millis(2), "{lag:?}");
 }

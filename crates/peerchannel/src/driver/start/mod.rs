@@ -133,7 +133,7 @@ async fn open(node: &LocalNode, plan: &mut Plan, registry: &Arc<Registry>) -> Re
         epoch,
         name: plan.name.clone(),
         addresses: addresses::advertised(state.advertise(), state.local_address()),
-        wall_ms: state.clock().now_ms(),
+        wall_ms: 0, // set when the core starts
     };
     let info = MeshInfo::new(plan.mesh.clone(), kind, &me, state.local_address(), max_message)
         .with_password(key.cache(), plan.weak_password)
@@ -186,6 +186,8 @@ async fn launch(
 
     let clock = Clock::new();
     let now = clock.now();
+    // The core adds the time since `now` to this, so any work between the two readings would shift all publish times.
+    let me = Me { wall_ms: state.clock().now_ms(), ..me };
     let leave_timeout = plan.config.mesh.leave_timeout;
     let mut core = Node::new(plan.config.mesh.clone(), me, rand::random(), now)?;
     core.defer_verification(peerchannel_security::verify);
