@@ -8,10 +8,14 @@ use crate::format::Versions;
 /// How long something may be missing before it is asked for. A piece takes 3.5 s at the minimum rate of a reader.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
 
+/// The same for a synced document. The mesh is then repairing what is missing, which takes 6 s in a swarmed stream and
+/// may wait for half of the repair timeout, and a request would cost every member a snapshot.
+const PATIENCE_SYNCED: Duration = Duration::from_secs(15);
+
 /// The longest pause between two attempts to get what is missing (a guess).
 const PATIENCE_MAX: Duration = Duration::from_mins(5);
 
-/// The number of attempts, which take 35 s, after which what is missing is not expected soon.
+/// The number of attempts, which take at least 35 s, after which what is missing is not expected soon.
 const ATTEMPTS_MAX: u32 = 3;
 
 /// ```text
@@ -104,22 +108,23 @@ impl Progress {
         {
             self.attempts = 0;
         }
-        let wait = |attempts| Awaited {
+        let patience = if self.phase == Phase::Synced { PATIENCE_SYNCED } else { PATIENCE };
+        let wait = |pause| Awaited {
             versions: missing.clone(),
             deficit: have.deficit(&missing),
-            asks_at: now + PATIENCE.saturating_mul(2_u32.saturating_pow(attempts)).min(PATIENCE_MAX),
+            asks_at: now + pause,
         };
-        let awaited = self.awaited.get_or_insert_with(|| wait(self.attempts));
+        let awaited = self.awaited.get_or_insert_with(|| wait(backoff(self.attempts).max(patience)));
         // A slow line is no loss, and asking would only add to its load.
         let deficit = have.deficit(&awaited.versions);
         if std::mem::replace(&mut awaited.deficit, deficit) > deficit {
-            awaited.asks_at = awaited.asks_at.max(now + PATIENCE);
+            awaited.asks_at = awaited.asks_at.max(now + patience);
         }
         if now < awaited.asks_at {
             return None;
         }
         self.attempts += 1;
-        self.awaited = Some(wait(self.attempts));
+        self.awaited = Some(wait(backoff(self.attempts)));
         self.phase = Phase::Checking { is_trusted: is_sure, listens_until: Duration::ZERO };
         Some(missing)
     }
@@ -149,4 +154,9 @@ impl Progress {
             Phase::Reading | Phase::Checking { .. } => Status::Syncing,
         }
     }
+}
+
+/// Returns the pause after a number of failed attempts.
+fn backoff(attempts: u32) -> Duration {
+    PATIENCE.saturating_mul(2_u32.saturating_pow(attempts)).min(PATIENCE_MAX)
 }

@@ -302,7 +302,10 @@ impl Replica {
         let can_supply = |(session, number)| {
             number <= self.received.have().of(session) && (session == self.session || self.can_cover_all())
         };
-        self.is_wanted |= signal.wants.iter().any(can_supply);
+        if !self.is_wanted && signal.wants.iter().any(can_supply) {
+            self.is_wanted = true;
+            self.schedule.note_request();
+        }
         if signal.presence.is_empty() {
             return;
         }
@@ -468,5 +471,61 @@ impl Replica {
             && (self.received.heads().len() > HEADS_MAX || self.values.are_bloated(&scope, size));
         let is_owed = self.owed.is_some() && self.received.missing().is_empty();
         if is_smaller || is_owed || self.is_wanted { Need::Shared } else { Need::None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OWN: Session = 2;
+
+    /// Returns a synced replica with an edit of 20 kB, whose turn for a snapshot comes after that of one other editor.
+    fn second_editor() -> Replica {
+        let mut replica = Replica::new(OWN, 1 << 20, true);
+        replica.begin_listing();
+        replica.end_listing(Duration::ZERO);
+        hear(&mut replica, 0, Signal::default());
+        assert!(!wants_snapshot(&mut replica, 0));
+        replica.update(at(0), vec![0; 20_000].into());
+        replica.settle(at(0));
+        replica
+    }
+
+    fn at(ms: u64) -> Now {
+        let elapsed = Duration::from_millis(ms);
+        Now { elapsed, wall_time: SystemTime::UNIX_EPOCH + elapsed }
+    }
+
+    fn hear(replica: &mut Replica, ms: u64, signal: Signal) {
+        let signal = Signal { session: 1, is_synced: true, ..signal };
+        replica.on_signal(NodeId::from_bytes([1; 32]), signal.encode_to_vec().into());
+        replica.settle(at(ms));
+    }
+
+    fn wants_snapshot(replica: &mut Replica, ms: u64) -> bool {
+        std::iter::from_fn(|| replica.next_event(at(ms))).any(|event| matches!(event, Event::SnapshotWanted))
+    }
+
+    #[test]
+    fn turn_to_answer_a_request_counts_from_the_first_request() {
+        assert!(wants_snapshot(&mut second_editor(), 2000), "it measures the document");
+
+        let mut replica = second_editor();
+        for ms in [1500, 3000] {
+            hear(&mut replica, ms, Signal { wants: [(OWN, 1)].into_iter().collect(), ..Signal::default() });
+        }
+        assert!(!wants_snapshot(&mut replica, 3400));
+        assert!(wants_snapshot(&mut replica, 3500));
+    }
+
+    #[test]
+    fn synced_editor_asks_for_no_snapshot_while_the_mesh_may_still_repair_an_update() {
+        let mut replica = second_editor();
+        hear(&mut replica, 0, Signal { heads: [(1, 1)].into_iter().collect(), ..Signal::default() });
+        for (ms, asks) in [(14_000, false), (15_000, true)] {
+            replica.settle(at(ms));
+            assert_eq!(replica.next_signal().is_some_and(|signal| !signal.wants.is_empty()), asks, "{ms} ms");
+        }
     }
 }

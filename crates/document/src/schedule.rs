@@ -52,6 +52,11 @@ impl Schedule {
         self.not_before = now + if is_last { TURN } else { PATIENCE };
     }
 
+    /// Notes a request for a snapshot. All editors count their turns from it, so that two do not answer at once.
+    pub(crate) const fn note_request(&mut self) {
+        self.due = None;
+    }
+
     pub(crate) fn note_measured(&mut self) {
         self.due = None;
         self.measures_at = None;

@@ -1,6 +1,9 @@
 //! Tests of shared documents. They run complete nodes on a simulated network in virtual time.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "helpers of tests")]
 
+#[path = "../../peerchannel/tests/nodes/seeded.rs"]
+mod seeded;
+
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
@@ -504,15 +507,21 @@ async fn burst_of_edits_is_not_dated_in_the_future() {
     assert!(dates.max().unwrap() <= gateway.wall_time());
 }
 
-#[tokio::test(start_paused = true)]
+#[test]
 #[ignore = "slow"]
-async fn ten_editors_of_a_megabyte_converge_after_a_partition_and_a_crash_of_the_archive() {
+fn ten_editors_of_a_megabyte_converge_after_a_partition_and_a_crash_of_the_archive() {
+    seeded::seeded(edit_a_megabyte_during_faults());
+}
+
+async fn edit_a_megabyte_during_faults() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let store = |disk| StoreOptions::on_disk(disk);
     let archive = world.node(&[]).open().store_with(store(disk.clone())).await.unwrap();
     let mut editors = Vec::new();
     for _ in 0..10 {
-        editors.push(Editor::new(world.member(&[&archive]).await));
+        // The seed does not reach the generator of yrs.
+        let doc = Doc::with_client_id(rand::random::<u64>() >> 11);
+        editors.push(Editor::with(world.member(&[&archive]).await, doc));
         sleep(SECOND).await;
     }
     editors[0].push(&"a".repeat(1_000_000));
@@ -542,7 +551,7 @@ async fn ten_editors_of_a_megabyte_converge_after_a_partition_and_a_crash_of_the
     eventually(|| editors.iter().all(is_done)).await;
     let received = editors.iter().map(|editor| world.network.received_bytes(editor.mesh.local_address()));
     let (took, most) = (typed.elapsed(), received.max().unwrap());
-    println!("converged {took:?} after the last edit; the busiest editor has received {most} bytes");
+    eprintln!("converged {took:?} after the last edit; the busiest editor has received {most} bytes");
     assert!(took < 30 * SECOND && most < 15_000_000);
     for editor in editors {
         editor.leave().await;
