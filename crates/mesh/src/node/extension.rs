@@ -95,12 +95,12 @@ impl Node {
         if !self.links.supports(from, Features::CLIENTS) {
             self.broadcast.note_answer(&self.links, from);
         }
-        if let Some(missed) = change.missed {
-            self.broadcast.send_missed_timelines(&mut broadcast_env!(self), now, from, missed);
-        }
-        if let Some((older, since)) = self.broadcast.neighbor_to_ask(&self.links, now) {
+        if let Some((older, since)) = self.broadcast.ask_older_neighbor(&self.links, now) {
             self.links.claim_absence(older, since);
             self.publish.send_status(&mut publish_env!(self), now, older);
+        }
+        if let Some(missed) = change.missed {
+            self.broadcast.send_missed_timelines(&mut broadcast_env!(self), now, from, missed);
         }
         if self.cx.client.is_some() && !status.custodian {
             self.overlay.maintain_soon(&mut self.cx, now);

@@ -23,10 +23,10 @@ const STEPS: usize = 400;
 
 /// The pinned runs, each as (seed, number of nodes, expected transcript hash).
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0xfdd1_1d6d_2ec2_a8ed),
-    (2, 14, 0x9a2b_8018_6d9f_2816),
-    (3, 20, 0xc7e3_4fc4_6b7b_82c3),
-    (4, 32, 0x941f_c7e8_f218_7c5f),
+    (1, 5, 0x1c2b_b85c_752a_6f6f),
+    (2, 14, 0x2c31_e9bd_f68e_c5cb),
+    (3, 20, 0x16dd_94c6_9bfc_c358),
+    (4, 32, 0x29df_f43e_8e64_d2e2),
 ];
 
 #[test]

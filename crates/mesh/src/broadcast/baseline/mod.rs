@@ -59,6 +59,10 @@ struct Neighbor {
     provisional_baseline: bool,
     /// Whether the neighbor is selective and has named its channels.
     has_selected: bool,
+    /// Whether the neighbor has claimed an absence, and this node has yet to mark the end of its answer.
+    is_owed_mark: bool,
+    /// When this node claimed another node's absence towards the neighbor, until the neighbor has answered.
+    asked_at: Option<Time>,
     timelines: TimelineQueue,
 }
 

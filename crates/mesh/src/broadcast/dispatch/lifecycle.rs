@@ -62,8 +62,8 @@ impl Broadcast {
         self.baseline.send_revoked_timelines(env, &self.streams, now);
     }
 
-    pub(crate) fn neighbor_to_ask(&self, links: &Links, now: Time) -> Option<(LinkId, Moment)> {
-        self.baseline.neighbor_to_ask(links, now)
+    pub(crate) fn ask_older_neighbor(&mut self, links: &Links, now: Time) -> Option<(LinkId, Moment)> {
+        self.baseline.ask_older_neighbor(links, now)
     }
 
     pub(crate) fn note_unverifiable(&mut self, origin: NodeId) {

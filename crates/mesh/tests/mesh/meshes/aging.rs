@@ -229,6 +229,62 @@ fn member_whose_first_link_after_an_absence_ends_at_once_gets_the_dormant_stream
     }
 }
 
+/// Returns a mesh whose member 1 is suspended, has missed a call, and can only reach member 3, which joined after that.
+fn sleeper_behind_a_newer_gateway() -> World {
+    let config = &Config::default();
+    let mut world = mesh(2, config);
+    world.with(1, Node::suspend);
+    world.add(config, vec![0]);
+    world.run_for(60 * SECOND);
+    call(&mut world, 2, "missed");
+    world.run_for(2 * HOUR);
+    world.add(config, vec![0]);
+    world.distance.extend([((0, 3), SECOND / 20), ((3, 0), SECOND / 20)]);
+    world.cut.extend([(0, 1), (1, 0)]);
+    world.members[1].bootstrap = vec![3];
+    world.start(3);
+    world.run_for(100 * SECOND);
+    world
+}
+
+#[test]
+fn member_whose_link_to_a_newer_gateway_breaks_at_once_gets_the_dormant_streams_elsewhere() {
+    for awake_ms in [0, 30, 90, 150, 1000] {
+        let mut world = sleeper_behind_a_newer_gateway();
+        world.with(1, Node::resume);
+        world.run_until(20 * SECOND, "a link", |world| world.neighbors(1) == 1);
+        world.run_for(Duration::from_millis(awake_ms));
+        world.break_link(1, 3);
+        world.with(1, Node::suspend);
+        world.run_for(200 * SECOND);
+        world.cut = [(1, 3), (3, 1)].into();
+        world.members[1].bootstrap = vec![0];
+        world.with(1, Node::resume);
+        world.run_for(100 * SECOND);
+        assert_eq!(world.texts(1), ["missed"], "awake for {awake_ms} ms");
+    }
+}
+
+#[test]
+fn newer_gateway_ends_an_absence_once_the_older_member_has_answered_or_is_gone() {
+    for is_gone in [false, true] {
+        let mut world = sleeper_behind_a_newer_gateway();
+        if is_gone {
+            world.kill(0, SECOND);
+            world.run_for(100 * SECOND);
+        }
+        for _ in 0..2 {
+            world.with(1, Node::resume);
+            world.run_until(20 * SECOND, "a link", |world| world.neighbors(1) == 1);
+            world.run_for(2 * SECOND);
+            world.with(1, Node::suspend);
+            world.run_for(200 * SECOND);
+        }
+        let claimed = world.claimed_absence[&1];
+        assert!(claimed < HOUR, "it still claims {claimed:?}; gone: {is_gone}");
+    }
+}
+
 #[test]
 #[ignore = "slow"]
 fn partition_whose_first_link_breaks_at_once_loses_no_dormant_stream() {

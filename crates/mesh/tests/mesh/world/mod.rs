@@ -133,6 +133,8 @@ pub struct World {
     actions: BTreeMap<usize, u64>,
     /// Probes and probe results sent since the test last cleared the list.
     pub sent: Vec<(usize, LinkId, ControlFrame)>,
+    /// The length of the absence that each node has claimed last.
+    pub claimed_absence: BTreeMap<usize, Duration>,
     /// Nodes that answer dials but have not joined the mesh yet.
     pub unjoined: BTreeSet<usize>,
     /// Additional delay of individual links, keyed by the order in which the links were created.
@@ -221,6 +223,7 @@ impl World {
             interests: BTreeMap::new(),
             actions: BTreeMap::new(),
             sent: Vec::new(),
+            claimed_absence: BTreeMap::new(),
             unjoined: BTreeSet::new(),
             slow: BTreeMap::new(),
             distance: BTreeMap::new(),

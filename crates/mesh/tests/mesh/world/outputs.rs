@@ -9,7 +9,8 @@ use peerchannel_mesh::{
     Candidate, Delivery, DialFailure, Event, Input, LinkId, LinkLoss, LinkOpened, Node, Output, Time,
 };
 use peerchannel_wire::{
-    AdmissionRefusal, ControlFrame, DataFrame, Features, LinkNumber, Signature, encode_datagram, limits,
+    AdmissionRefusal, ControlFrame, DataFrame, Extension, Features, LinkNumber, PeerStatus, Signature,
+    encode_datagram, limits,
 };
 
 use super::{DELAY, End, Scheduled, Wire, World, address, sign};
@@ -176,6 +177,12 @@ impl World {
     pub(super) fn send_control(&mut self, index: usize, link: LinkId, frame: &ControlFrame) {
         if matches!(frame, ControlFrame::Probe { .. } | ControlFrame::ProbeResult { .. }) {
             self.sent.push((index, link, frame.clone()));
+        }
+        if let ControlFrame::Direct { payload, .. } = frame
+            && let Ok(Some(Extension::Status(PeerStatus { missed_age: Some(age), .. }))) =
+                Extension::decode(payload.clone())
+        {
+            self.claimed_absence.insert(index, age);
         }
         if let ControlFrame::Pong(pong) = frame {
             self.coordinates.extend(pong.coordinate.map(|coordinate| (index, coordinate)));
