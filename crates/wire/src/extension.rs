@@ -134,7 +134,7 @@ pub struct PeerStatus {
     pub custodian: bool,
     /// Whether the neighbor is leaving the mesh.
     pub leaving: bool,
-    /// Whether the neighbor had no neighbors before this link.
+    /// Whether the neighbor had no neighbors recently.
     pub was_offline: bool,
     /// Time since the neighbor joined.
     pub uptime: Duration,
@@ -142,6 +142,8 @@ pub struct PeerStatus {
     pub forgotten_age: Option<Duration>,
     /// The age up to which the neighbor, or a node that relies on it, may lack messages that the receiver has.
     pub missed_age: Option<Duration>,
+    /// The age up to which the neighbor has told the receiver of all messages that the receiver may lack.
+    pub answered_age: Option<Duration>,
     /// The size of the largest message that the neighbor accepts in chunks, in bytes, if it states one.
     pub message_max: Option<u64>,
 }
@@ -222,6 +224,7 @@ impl Extension {
                 uptime_us: micros(status.uptime),
                 forgotten_age_us: status.forgotten_age.map(micros),
                 missed_age_us: status.missed_age.map(micros),
+                answered_age_us: status.answered_age.map(micros),
                 message_max: status.message_max,
             }),
             Self::Timelines { streams, ends_baseline } => Kind::Timelines(proto::Timelines {
@@ -284,6 +287,7 @@ impl Extension {
                 uptime: Duration::from_micros(status.uptime_us),
                 forgotten_age: status.forgotten_age_us.map(Duration::from_micros),
                 missed_age: status.missed_age_us.map(Duration::from_micros),
+                answered_age: status.answered_age_us.map(Duration::from_micros),
                 message_max: status.message_max,
             }),
             Kind::Timelines(list) => {

@@ -203,6 +203,13 @@ impl Link {
         self.carries_floods() && self.features.contains(Features::MEMBERSHIP)
     }
 
+    /// Returns whether the neighbor has answered the absence that this node claims. Releases up to 0.4.0 do not say when
+    /// they have, so their first status counts.
+    pub(crate) fn has_answered_claim(&self) -> bool {
+        let is_answered = self.status.claimed().is_none_or(|since| self.status.has_answered(since));
+        is_answered || !self.features.contains(Features::CLIENTS)
+    }
+
     /// Returns whether the peer may still be catching up, and reports the loss of revoked streams from their timelines.
     pub(crate) fn checks_revoked(&self, now: Time) -> bool {
         now.since(self.since) < SEPARATIONS_KEPT && self.features.contains(Features::CLIENTS)

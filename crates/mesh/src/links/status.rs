@@ -71,7 +71,10 @@ pub(crate) struct NeighborStatus {
     absences: u8,
     /// The start of the longest absence that this node claims towards the neighbor.
     claimed: Option<Moment>,
+    /// The start of the longest absence that the neighbor has answered.
+    answered: Option<Moment>,
     message_max: Option<u64>,
+    was_offline: bool,
     transient: bool,
     leaving: bool,
 }
@@ -87,6 +90,9 @@ impl NeighborStatus {
         (self.transient, self.leaving) = (!status.custodian, status.leaving);
         self.forgotten = status.forgotten_age.map(|age| Moment::at(now).minus(age));
         self.message_max = status.message_max;
+        self.was_offline = status.was_offline;
+        let answered = status.answered_age.map(|age| Moment::at(now).minus(age));
+        self.answered = self.answered.into_iter().chain(answered).min();
         let first = self.joined_by.is_none();
         self.joined_by.get_or_insert(Moment::at(now).minus(status.uptime));
 
@@ -121,7 +127,12 @@ impl NeighborStatus {
 
     /// Returns the earliest time at which the absence that the neighbor has claimed may have begun.
     pub(crate) fn absence(&self) -> Option<Moment> {
-        self.absent.map(|(since, _)| since.minus(TRANSIT_MAX))
+        self.claimed_absence().map(|since| since.minus(TRANSIT_MAX))
+    }
+
+    /// Returns the start of the longest absence that the neighbor has claimed.
+    pub(crate) fn claimed_absence(&self) -> Option<Moment> {
+        self.absent.map(|(since, _)| since)
     }
 
     /// Returns the start of an absence that the neighbor has just claimed.
@@ -146,6 +157,11 @@ impl NeighborStatus {
 
     pub(crate) fn has_claimed(&self, since: Moment) -> bool {
         self.claimed.is_some_and(|claimed| claimed <= since)
+    }
+
+    /// Returns whether the neighbor has told this node of all that it may have missed since `since`.
+    pub(crate) fn has_answered(&self, since: Moment) -> bool {
+        self.answered.is_some_and(|answered| answered <= since)
     }
 
     /// Returns whether the neighbor certainly joined before `moment`.
@@ -199,6 +215,11 @@ impl NeighborStatus {
     /// Returns whether the neighbor has stated that it refuses a message of `size` bytes that is sent in chunks.
     pub(crate) fn refuses(&self, size: usize) -> bool {
         self.message_max.is_some_and(|max| size as u64 > max)
+    }
+
+    /// Returns whether the neighbor had no neighbors shortly before its last status.
+    pub(crate) const fn was_offline(&self) -> bool {
+        self.was_offline
     }
 
     pub(crate) const fn is_custodian(&self) -> bool {

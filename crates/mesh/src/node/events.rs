@@ -131,6 +131,7 @@ impl Node {
                     self.broadcast.release_held(&mut broadcast_env!(self), now);
                     self.publish.ack_baseline(&mut publish_env!(self), now);
                     self.membership.on_baseline_known(&mut membership_env!(self), now, from);
+                    self.complete_answers(now);
                 }
             }
             BroadcastEvent::ForwardingChanged => {

@@ -1,10 +1,11 @@
 //! Routing of received extension frames to the components that handle them.
 
 use bytes::Bytes;
-use peerchannel_wire::{Extension, Features, PeerStatus};
+use peerchannel_wire::{Extension, PeerStatus};
 
 use super::Node;
 use crate::broadcast::broadcast_env;
+use crate::context::Moment;
 use crate::epochs::epochs_env;
 use crate::history::history_env;
 use crate::input::LinkId;
@@ -91,17 +92,20 @@ impl Node {
 
     fn on_peer_status(&mut self, now: Time, from: LinkId, status: PeerStatus) {
         let Some(change) = self.links.update_status(now, from, status) else { return };
-        // Releases up to 0.4.0 do not mark the end of their answer.
-        if !self.links.supports(from, Features::CLIENTS) {
-            self.broadcast.note_answer(&self.links, from);
-        }
-        if let Some((older, since)) = self.broadcast.ask_older_neighbor(&self.links, now) {
-            self.links.claim_absence(older, since);
-            self.publish.send_status(&mut publish_env!(self), now, older);
+        if let Some(link) = self.links.get(from).filter(|link| link.has_answered_claim()) {
+            self.broadcast.note_answer(link);
         }
         if let Some(missed) = change.missed {
             self.broadcast.send_missed_timelines(&mut broadcast_env!(self), now, from, missed);
         }
+        if let Some(since) = self.links.get(from).and_then(|link| self.broadcast.absence().to_confirm(link)) {
+            self.claim_absence(now, from, since);
+        }
+        let older = self.broadcast.baseline().neighbor_to_ask(&self.links, now, change.missed.is_some());
+        if let Some((older, since)) = older {
+            self.claim_absence(now, older, since);
+        }
+        self.complete_answers(now);
         if self.cx.client.is_some() && !status.custodian {
             self.overlay.maintain_soon(&mut self.cx, now);
         }
@@ -117,5 +121,17 @@ impl Node {
             self.broadcast.report_absence(&mut broadcast_env!(self), now, age);
         }
         self.publish.custodians_changed(&mut self.cx, now);
+    }
+
+    fn claim_absence(&mut self, now: Time, id: LinkId, since: Moment) {
+        self.links.claim_absence(id, since);
+        self.publish.send_status(&mut publish_env!(self), now, id);
+    }
+
+    /// Ends the answers to absences that have become complete.
+    pub(super) fn complete_answers(&mut self, now: Time) {
+        for id in self.broadcast.complete_answers(&mut broadcast_env!(self), now) {
+            self.publish.send_status(&mut publish_env!(self), now, id);
+        }
     }
 }

@@ -95,6 +95,7 @@ impl Node {
                 Timer::Swarm => self.broadcast.check_swarm(&mut broadcast_env!(self), now),
                 Timer::Timelines(link) => {
                     self.broadcast.flush_timelines(&mut broadcast_env!(self), now, link);
+                    self.complete_answers(now);
                 }
             }
             self.dispatch(now);
@@ -132,6 +133,7 @@ impl Node {
         self.broadcast.expire(&mut broadcast_env!(self), now);
         self.broadcast.send_revoked_timelines(&mut broadcast_env!(self), now);
         self.publish.repeat_status(&mut publish_env!(self), now);
+        self.complete_answers(now);
         self.publish.release_idle(&mut publish_env!(self), now);
         self.publish.forget_custody(&publish_env!(self), now);
         self.cx.timers.set(Timer::Expiry, self.cx.ticks.after(now, EXPIRY_INTERVAL));

@@ -23,10 +23,10 @@ const STEPS: usize = 400;
 
 /// The pinned runs, each as (seed, number of nodes, expected transcript hash).
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0x1c2b_b85c_752a_6f6f),
-    (2, 14, 0x2c31_e9bd_f68e_c5cb),
-    (3, 20, 0x16dd_94c6_9bfc_c358),
-    (4, 32, 0x29df_f43e_8e64_d2e2),
+    (1, 5, 0x9b0f_2a47_9a0e_d0b8),
+    (2, 14, 0x7105_bccd_57f2_ee5c),
+    (3, 20, 0x5b66_b8a5_e2fb_b596),
+    (4, 32, 0x370c_b486_3e10_6835),
 ];
 
 #[test]

@@ -1791,7 +1791,7 @@ pub struct Stripe {
     #[prost(bytes = "bytes", tag = "2")]
     pub forwarder: ::prost::bytes::Bytes,
 }
-/// Sent when a link comes up, and whenever `custodian` or `leaving` changes.
+/// Sent when a link comes up, whenever `custodian` or `leaving` changes, and to claim or answer an absence.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerStatus {
     /// The sender is a custodian: its acknowledgements commit messages and take them into custody.
@@ -1799,7 +1799,7 @@ pub struct PeerStatus {
     pub custodian: bool,
     #[prost(bool, tag = "2")]
     pub leaving: bool,
-    /// The sender had no neighbor before this link.
+    /// The sender had no neighbor recently.
     #[prost(bool, tag = "3")]
     pub was_offline: bool,
     /// Time since the sender joined.
@@ -1814,13 +1814,16 @@ pub struct PeerStatus {
     /// The size of the largest message that the sender accepts in chunks, in bytes.
     #[prost(uint64, optional, tag = "7")]
     pub message_max: ::core::option::Option<u64>,
+    /// The sender has sent all the timelines that the receiver needs for an absence of this age.
+    #[prost(uint64, optional, tag = "8")]
+    pub answered_age_us: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Timelines {
     /// At most 64.
     #[prost(message, repeated, tag = "1")]
     pub streams: ::prost::alloc::vec::Vec<StreamTimeline>,
-    /// Completes the baseline of a joining receiver, or the answer to the absence of a returning one.
+    /// Completes the baseline of a joining receiver.
     #[prost(bool, tag = "2")]
     pub ends_baseline: bool,
 }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use peerchannel_wire::{NodeId, PeerStatus, Position, Sequence, StreamId};
+use peerchannel_wire::{Features, NodeId, PeerStatus, Position, Sequence, StreamId};
 
 use crate::broadcast::stream::ENDED_STREAM_LIFETIME_CROWDED;
 use crate::context::{Moment, TokenBucket};
@@ -45,6 +45,9 @@ pub(crate) struct Absence {
     back: Option<Time>,
     /// Whether a custodian has told this node what it missed before `back`.
     is_answered: bool,
+    /// The start of the earliest absence that was answered by a neighbor that had been offline too. Both may have missed
+    /// the same messages, so this node asks again when it meets a neighbor that has stayed online.
+    unconfirmed: Option<Moment>,
     /// When a link last failed.
     link_failure: Option<Time>,
     /// The start and end of the latest pause of the process.
@@ -70,6 +73,7 @@ impl Absence {
             absent_since: joined,
             back: None,
             is_answered: false,
+            unconfirmed: None,
             link_failure: None,
             pause: None,
             failures: VecDeque::new(),
@@ -84,7 +88,7 @@ impl Absence {
     /// in which this node's clock was stopped.
     pub(crate) fn age_by(&mut self, time: Duration) {
         let failures = self.failures.iter_mut().map(|(_, at)| at).chain(&mut self.evicted_failure);
-        let failures = failures.chain(&mut self.unanswered_partition);
+        let failures = failures.chain(&mut self.unanswered_partition).chain(&mut self.unconfirmed);
         for at in [&mut self.joined, &mut self.absent_since].into_iter().chain(failures) {
             *at = at.minus(time);
         }
@@ -117,10 +121,24 @@ impl Absence {
     /// Records that a neighbor has told this node all that it has missed.
     pub(crate) fn note_answer(&mut self, link: &Link) {
         // Only a custodian keeps its timelines up to date.
-        self.is_answered |= link.status.is_custodian();
+        if link.status.is_custodian() && !self.is_answered {
+            self.is_answered = true;
+            // A node has missed nothing before its first link.
+            if link.status.was_offline() && self.absent_since > self.joined {
+                self.unconfirmed.get_or_insert(self.absent_since);
+            }
+        }
+        if can_confirm(link) {
+            self.unconfirmed.take_if(|since| link.status.has_answered(*since));
+        }
         if self.failed_since(link.peer).is_some() {
             self.unanswered_partition.take_if(|since| link.status.has_claimed(*since));
         }
+    }
+
+    /// Returns the start of an earlier absence that this node has yet to claim towards a neighbor.
+    pub(crate) fn to_confirm(&self, link: &Link) -> Option<Moment> {
+        self.unconfirmed.filter(|since| can_confirm(link) && !link.status.has_claimed(*since))
     }
 
     pub(crate) fn member_failed(&mut self, now: Time, node: NodeId) {
@@ -217,4 +235,9 @@ impl Absence {
         status.forgotten_age = forgotten.map(|at| Moment::at(now).since(at));
         status
     }
+}
+
+/// Returns whether a neighbor can be expected to know what this node missed while others were offline too.
+fn can_confirm(link: &Link) -> bool {
+    link.status.is_custodian() && !link.status.was_offline() && link.features.contains(Features::CLIENTS)
 }

@@ -2,6 +2,8 @@
 //!
 //! A node knows only the streams since its own join. If the neighbor's absence began earlier, the node claims that
 //! absence towards an older neighbor, and relays the timelines that it gets (docs/protocol.md section 4.16).
+//!
+//! A status ends the answer. A neighbor that has not received it repeats its claim on its next link.
 
 use peerchannel_wire::{Features, StreamId};
 
@@ -11,9 +13,22 @@ use crate::broadcast::env::Env;
 use crate::broadcast::stream::{Inbound, StreamTable, has_ended, is_verifiable};
 use crate::context::{Context, Moment};
 use crate::input::LinkId;
-use crate::links::{Link, Links, Missed, SEPARATIONS_KEPT};
+use crate::links::{Link, Links, Missed};
 use crate::membership::Membership;
 use crate::time::Time;
+
+/// The progress of this node's answer to the absence that a neighbor has claimed.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Answer {
+    #[default]
+    NotAsked,
+    /// It must be repeated, because nothing could be said of a publisher that had just been expelled.
+    Postponed,
+    /// Its timelines are queued, or an older neighbor has yet to supply them.
+    Pending,
+    /// It is complete for an absence since this moment.
+    Complete(Moment),
+}
 
 impl JoinBaseline {
     /// Sends a neighbor the timelines of the streams that it may have missed, except for those that it learns of from
@@ -38,60 +53,93 @@ impl JoinBaseline {
         let dormant = missed.dormant.into_iter().flat_map(|since| streams.dormant_since(since));
         let dormant = dormant.filter(|stream| is_verifiable(env.cx, env.membership, stream));
         let ids: Vec<StreamId> = recent.chain(dormant).cloned().collect();
-        let neighbor = self.peers.of_mut(link);
-        // A neighbor that still waits for its baseline would take the mark for the end of that.
-        neighbor.is_owed_mark = neighbor.deferred_baseline.is_none() && expects_mark(env, now, link);
+        if link.status.absence().is_some() && link.features.contains(Features::CLIENTS) {
+            let is_settled = !env.membership.certificates().awaits_return(now);
+            self.peers.of_mut(link).answer = if is_settled { Answer::Pending } else { Answer::Postponed };
+        }
         self.send_timelines(env, streams, now, id, ids);
-        self.mark_complete_answers(env, now);
     }
 
-    /// Handles the mark with which a neighbor ends its answer to this node's claim.
-    pub(crate) fn on_answer_end(&mut self, env: &mut Env<'_>, now: Time, from: LinkId) {
-        let Some(link) = env.links.get(from) else { return };
-        self.absence.note_answer(link);
-        // Until then, the mark ends a baseline.
-        if self.known {
-            self.peers.of_mut(link).asked_at = None;
+    /// Advances the answers to absences. Returns the links whose answer is now complete, and needs its status.
+    pub(crate) fn complete_answers(
+        &mut self,
+        env: &mut Env<'_>,
+        streams: &StreamTable,
+        now: Time,
+    ) -> Vec<LinkId> {
+        let mut completed = Vec::new();
+        if !self.known || env.membership.certificates().awaits_return(now) {
+            return completed;
         }
-        self.mark_complete_answers(env, now);
-    }
-
-    /// Marks the end of each answer to an absence, unless an older neighbor has yet to supply a part of it. A neighbor
-    /// that gets no mark repeats its claim on its next link.
-    fn mark_complete_answers(&mut self, env: &mut Env<'_>, now: Time) {
-        let last_asked = self.peers.values().filter_map(|neighbor| neighbor.asked_at).max();
-        let is_waiting = last_asked.is_some_and(|at| now.since(at) < SEPARATIONS_KEPT);
-        let joined = self.absence.joined();
-        let is_complete =
-            |link: &&Link| !is_waiting || link.status.absence().is_none_or(|since| since >= joined);
-        let owed = env.links.flooding().filter(|link| self.peers.of(link).is_owed_mark);
-        for id in owed.filter(is_complete).map(|link| link.id).collect::<Vec<_>>() {
-            let Some(link) = env.links.get(id) else { continue };
-            let neighbor = self.peers.of_mut(link);
-            neighbor.is_owed_mark = false;
-            neighbor.timelines.end_with_baseline();
-            self.schedule_timelines(env, now, id);
+        let links = env.links;
+        for link in links.flooding() {
+            let (Some(since), Some(missed)) = (link.status.absence(), link.status.missed()) else { continue };
+            if self.peers.of(link).answer == Answer::Postponed {
+                self.send_missed_timelines(env, streams, now, link.id, missed);
+            }
+            let neighbor = self.peers.of(link);
+            let is_sent = neighbor.answer == Answer::Pending && neighbor.timelines.is_empty();
+            if is_sent && !self.awaits_older_neighbor(links, now, link) {
+                self.peers.of_mut(link).answer = Answer::Complete(since);
+                completed.push(link.id);
+            }
         }
+        completed
     }
 
-    /// Chooses the neighbor to ask about the time before this node's join, if a neighbor that has just returned was
-    /// absent then. Returns it with the start of that time, which the caller must claim.
-    pub(crate) fn ask_older_neighbor(&mut self, links: &Links, now: Time) -> Option<(LinkId, Moment)> {
+    /// Returns the start of a neighbor's absence, if this node has answered it completely.
+    pub(crate) fn answered_since(&self, link: &Link) -> Option<Moment> {
+        if let Answer::Complete(since) = self.peers.of(link).answer { Some(since) } else { None }
+    }
+
+    /// Returns the newest message that older neighbors have forgotten, if `link` was absent before this node's join.
+    pub(crate) fn forgotten_before_join(&self, links: &Links, link: &Link) -> Option<Moment> {
+        link.status.claimed_absence().filter(|since| *since < self.absence.joined())?;
+        let older = links.flooding().filter(|other| other.id != link.id && self.can_answer(other));
+        older.filter_map(|other| other.status.forgotten()).max()
+    }
+
+    /// Returns the neighbor to ask about the time before this node's join, and the start of that time, if a neighbor
+    /// that has just returned was absent then. After a new claim, it repeats a request that is still unanswered.
+    pub(crate) fn neighbor_to_ask(
+        &self,
+        links: &Links,
+        now: Time,
+        has_new_claim: bool,
+    ) -> Option<(LinkId, Moment)> {
         let absences = links.flooding().filter_map(|link| link.status.recent_absence(now));
-        let since = absences.min().filter(|since| *since < self.absence.joined())?;
+        let since = absences.min()?;
+        let witness = self.witness(links, now, since)?;
+        let is_unanswered = self.can_answer(witness) && !witness.status.has_answered(since);
+        let is_due = !witness.status.has_claimed(since) || (has_new_claim && is_unanswered);
+        is_due.then_some((witness.id, since))
+    }
+
+    /// Returns whether an older neighbor has yet to answer for the part of an absence from before this node's join.
+    fn awaits_older_neighbor(&self, links: &Links, now: Time, absent: &Link) -> bool {
+        let Some(since) = absent.status.claimed_absence() else { return false };
+        let witness = self.witness(links, now, since).filter(|witness| witness.id != absent.id);
+        witness.is_some_and(|witness| self.can_answer(witness) && !witness.status.has_answered(since))
+    }
+
+    /// Returns the neighbor that knows most about the time from `since` to this node's join, if `since` is earlier.
+    fn witness<'a>(&self, links: &'a Links, now: Time, since: Moment) -> Option<&'a Link> {
+        if since >= self.absence.joined() {
+            return None;
+        }
         let was_present = |link: &&Link| {
-            link.status.is_custodian()
+            link.status.joined().is_some()
+                && link.status.is_custodian()
                 && link.has_all_channels()
                 && link.status.recent_absence(now).is_none_or(|absent| absent > since)
         };
         let candidates = links.flooding().filter(was_present);
-        let (_, oldest) = candidates.filter_map(|link| Some((link.status.joined()?, link.id))).min()?;
-        let link = links.get(oldest).filter(|link| !link.status.has_claimed(since))?;
-        // This node waits only for an older one, so that no two wait for each other.
-        if link.features.contains(Features::CLIENTS) && link.status.joined_before(self.absence.joined()) {
-            self.peers.of_mut(link).asked_at = Some(now);
-        }
-        Some((oldest, since))
+        candidates.min_by_key(|link| (!self.can_answer(link), link.status.joined(), link.id))
+    }
+
+    /// Returns whether this node may wait for a neighbor's answer. It must be older, so that no two wait for each other.
+    fn can_answer(&self, link: &Link) -> bool {
+        link.features.contains(Features::CLIENTS) && link.status.joined_before(self.absence.joined())
     }
 }
 
@@ -109,15 +157,4 @@ pub(crate) fn unfetched_since(
     let oldest = unfetched.filter_map(|(_, inbound)| inbound.timeline().newest()).min()?;
     // Each hop deducts from an age for clock drift, so the neighbor dates the stream earlier.
     Some(oldest.minus(Moment::at(now).since(oldest) / 100))
-}
-
-/// Returns whether a neighbor has claimed an absence whose answer ends with a mark.
-fn expects_mark(env: &Env<'_>, now: Time, link: &Link) -> bool {
-    let Some(since) = link.status.recent_absence(now) else { return false };
-    // The baseline answers for the time since a neighbor's join. It claims an earlier time for another node.
-    let is_in_baseline =
-        link.status.is_joining() && link.status.joined().is_none_or(|joined| joined <= since);
-    // Nothing is said yet of a publisher that has just been expelled.
-    let is_settled = !env.membership.certificates().awaits_return(now);
-    !is_in_baseline && is_settled && link.features.contains(Features::CLIENTS)
 }

@@ -18,6 +18,7 @@ use peerchannel_wire::{Position, StreamId};
 
 pub(crate) use self::absence::Absence;
 pub(crate) use self::exchange::{Discovery, is_presumed_history, skip_if_history};
+use self::missed::Answer;
 pub(crate) use self::missed::unfetched_since;
 pub(crate) use self::reconnect::is_returning;
 pub(crate) use self::revoked::is_revoked;
@@ -59,11 +60,8 @@ struct Neighbor {
     provisional_baseline: bool,
     /// Whether the neighbor is selective and has named its channels.
     has_selected: bool,
-    /// Whether the neighbor has claimed an absence, and this node has yet to mark the end of its answer.
-    is_owed_mark: bool,
-    /// When this node claimed another node's absence towards the neighbor, until the neighbor has answered.
-    asked_at: Option<Time>,
     timelines: TimelineQueue,
+    answer: Answer,
 }
 
 impl JoinBaseline {

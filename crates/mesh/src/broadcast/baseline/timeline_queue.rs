@@ -28,8 +28,8 @@ impl TimelineQueue {
         }
     }
 
-    /// Records that the queued timelines are part of a baseline, or of the answer to an absence. The frame that empties
-    /// the queue is then flagged as its end.
+    /// Records that the queued timelines are part of a baseline. The frame that empties the queue is then
+    /// flagged as the end of that baseline.
     pub(super) const fn end_with_baseline(&mut self) {
         self.ends_baseline = true;
     }
@@ -40,6 +40,10 @@ impl TimelineQueue {
 
     pub(super) const fn set_congested(&mut self, congested: bool) {
         self.congested = congested;
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.streams.is_empty() && !self.ends_baseline
     }
 
     /// Returns whether the next frame of queued timelines can be sent now.

@@ -168,7 +168,7 @@ impl JoinBaseline {
         }
     }
 
-    pub(super) fn schedule_timelines(&mut self, env: &mut Env<'_>, at: Time, id: LinkId) {
+    fn schedule_timelines(&mut self, env: &mut Env<'_>, at: Time, id: LinkId) {
         let ready = env
             .links
             .get(id)

@@ -154,7 +154,6 @@ impl Broadcast {
             self.advance_followers(env, now, &position.stream);
         }
         if ends_baseline {
-            self.baseline.on_answer_end(env, now, from);
             let event = self.baseline.on_baseline_end(env, &self.streams, now, from);
             self.events.extend(event);
         }

@@ -6,12 +6,12 @@ use std::time::Duration;
 use peerchannel_wire::{Epoch, Features, NodeId, Sequence, StreamId};
 
 use super::{Broadcast, recovery_parts};
-use crate::broadcast::baseline::{is_returning, unfetched_since};
+use crate::broadcast::baseline::{JoinBaseline, is_returning, unfetched_since};
 use crate::broadcast::env::Env;
 use crate::broadcast::repair::send_ended_positions;
 use crate::context::{Context, Moment};
 use crate::input::LinkId;
-use crate::links::{Links, Missed, NeighborStatus};
+use crate::links::{Link, Missed, NeighborStatus};
 use crate::membership::Membership;
 use crate::time::Time;
 
@@ -62,8 +62,12 @@ impl Broadcast {
         self.baseline.send_revoked_timelines(env, &self.streams, now);
     }
 
-    pub(crate) fn ask_older_neighbor(&mut self, links: &Links, now: Time) -> Option<(LinkId, Moment)> {
-        self.baseline.ask_older_neighbor(links, now)
+    pub(crate) fn complete_answers(&mut self, env: &mut Env<'_>, now: Time) -> Vec<LinkId> {
+        self.baseline.complete_answers(env, &self.streams, now)
+    }
+
+    pub(crate) const fn baseline(&self) -> &JoinBaseline {
+        &self.baseline
     }
 
     pub(crate) fn note_unverifiable(&mut self, origin: NodeId) {
@@ -127,11 +131,8 @@ impl Broadcast {
         self.baseline.absence_mut().member_failed(now, node);
     }
 
-    /// Records that a neighbor has told this node all that it has missed.
-    pub(crate) fn note_answer(&mut self, links: &Links, from: LinkId) {
-        if let Some(link) = links.get(from) {
-            self.baseline.absence_mut().note_answer(link);
-        }
+    pub(crate) fn note_answer(&mut self, link: &Link) {
+        self.baseline.absence_mut().note_answer(link);
     }
 
     pub(crate) fn knows_baseline(&self) -> bool {

@@ -109,9 +109,12 @@ impl Publisher {
         let stands_in = env.cx.config.selective && env.broadcast.streams().selection().has_all();
         let others =
             env.links.flooding().filter(|other| other.id != id).filter_map(|other| other.status.forgotten());
-        let forgotten = if stands_in { others.max() } else { None };
+        let baseline = env.broadcast.baseline();
+        let forgotten =
+            if stands_in { others.max() } else { baseline.forgotten_before_join(env.links, link) };
         let mut status = env.broadcast.absence().status(now, own.max(forgotten));
         status.missed_age = link.status.claimed().map(|since| Moment::at(now).since(since));
+        status.answered_age = baseline.answered_since(link).map(|since| Moment::at(now).since(since));
         status.custodian = self.custody.is_custodian();
         status.message_max =
             env.broadcast.streams().has_refused().then_some(env.cx.config.hold_back_bytes as u64);

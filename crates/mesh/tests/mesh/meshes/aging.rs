@@ -266,6 +266,30 @@ fn member_whose_link_to_a_newer_gateway_breaks_at_once_gets_the_dormant_streams_
 }
 
 #[test]
+fn newer_gateway_tells_a_member_that_an_older_one_has_forgotten_what_it_missed() {
+    let mut config = Config::default();
+    config.streams_max = 16;
+    let mut world = mesh(2, &config);
+    world.with(1, Node::suspend);
+    for index in 2..24 {
+        world.add(&config, vec![0]);
+        call(&mut world, index, "missed");
+        world.run_for(HOUR + HOUR / 10);
+    }
+    world.add(&Config::default(), vec![0]);
+    world.cut.extend([(0, 1), (1, 0)]);
+    world.members[1].bootstrap = vec![24];
+    world.start(24);
+    world.run_for(100 * SECOND);
+
+    world.with(1, Node::resume);
+    world.run_for(100 * SECOND);
+    assert!((1..22).contains(&world.texts(1).len()), "{:?}", world.texts(1));
+    let report = Event::Incomplete { channel: None, reason: IncompleteReason::LongAbsence };
+    assert!(world.saw(1, |event| *event == report));
+}
+
+#[test]
 fn newer_gateway_ends_an_absence_once_the_older_member_has_answered_or_is_gone() {
     for is_gone in [false, true] {
         let mut world = sleeper_behind_a_newer_gateway();
@@ -282,6 +306,47 @@ fn newer_gateway_ends_an_absence_once_the_older_member_has_answered_or_is_gone()
         }
         let claimed = world.claimed_absence[&1];
         assert!(claimed < HOUR, "it still claims {claimed:?}; gone: {is_gone}");
+    }
+}
+
+#[test]
+fn members_that_first_meet_only_each_other_after_an_absence_get_the_dormant_streams_later() {
+    for awake in [2 * SECOND, 200 * SECOND, 2 * HOUR] {
+        let mut world = mesh(4, &Config::default());
+        world.run_for(100 * SECOND);
+        (1..3).for_each(|index| world.with(index, Node::suspend));
+        world.add(&Config::default(), vec![0]);
+        world.run_for(60 * SECOND);
+        call(&mut world, 4, "missed");
+        world.run_for(5 * HOUR);
+
+        for (here, there) in [(1, 0), (1, 3), (2, 0), (2, 3)] {
+            world.cut.extend([(here, there), (there, here)]);
+        }
+        (1..3).for_each(|index| world.with(index, Node::resume));
+        world.run_until(100 * SECOND, "a link", |world| world.linked(1, 2));
+        world.run_for(awake);
+        (1..3).for_each(|index| world.with(index, Node::suspend));
+        world.run_for(200 * SECOND);
+
+        world.cut.clear();
+        world.with(1, Node::resume);
+        world.run_for(200 * SECOND);
+        assert_eq!(world.texts(1), ["missed"], "awake for {awake:?}");
+    }
+}
+
+#[test]
+fn member_claims_only_its_last_absence_towards_a_gateway_that_is_alone_meanwhile() {
+    let mut world = mesh(2, &Config::default());
+    world.run_for(100 * SECOND);
+    for _ in 0..3 {
+        world.with(1, Node::suspend);
+        world.run_for(HOUR);
+        world.with(1, Node::resume);
+        world.run_for(5 * SECOND);
+        let claimed = [0, 1].map(|index| world.claimed_absence[&index]);
+        assert!(claimed.iter().all(|age| (HOUR..HOUR + 30 * SECOND).contains(age)), "{claimed:?}");
     }
 }
 
