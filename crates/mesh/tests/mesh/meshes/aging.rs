@@ -265,8 +265,8 @@ fn member_whose_link_to_a_newer_gateway_breaks_at_once_gets_the_dormant_streams_
     }
 }
 
-#[test]
-fn newer_gateway_tells_a_member_that_an_older_one_has_forgotten_what_it_missed() {
+/// Returns a mesh whose member 1 is suspended, and has missed more calls than member 0 remembers.
+fn sleeper_that_has_missed_forgotten_calls() -> World {
     let mut config = Config::default();
     config.streams_max = 16;
     let mut world = mesh(2, &config);
@@ -276,6 +276,12 @@ fn newer_gateway_tells_a_member_that_an_older_one_has_forgotten_what_it_missed()
         call(&mut world, index, "missed");
         world.run_for(HOUR + HOUR / 10);
     }
+    world
+}
+
+#[test]
+fn newer_gateway_tells_a_member_that_an_older_one_has_forgotten_what_it_missed() {
+    let mut world = sleeper_that_has_missed_forgotten_calls();
     world.add(&Config::default(), vec![0]);
     world.cut.extend([(0, 1), (1, 0)]);
     world.members[1].bootstrap = vec![24];
@@ -377,15 +383,7 @@ fn partition_whose_first_link_breaks_at_once_loses_no_dormant_stream() {
 
 #[test]
 fn member_that_wakes_only_briefly_reports_an_absence_once() {
-    let mut config = Config::default();
-    config.streams_max = 16;
-    let mut world = mesh(2, &config);
-    world.with(1, Node::suspend);
-    for index in 2..24 {
-        world.add(&config, vec![0]);
-        call(&mut world, index, "missed");
-        world.run_for(HOUR + HOUR / 10);
-    }
+    let mut world = sleeper_that_has_missed_forgotten_calls();
     for wake in 0..4 {
         world.with(1, Node::resume);
         world.run_until(SECOND, "a link", |world| world.neighbors(1) == 1);
